@@ -1,19 +1,19 @@
-//! The parts of the program that carry bytes, probe servers or run programs on the real host. Many of them implement a
-//! port of `postroad-actors`, which the simulation implements a second time.
+//! The parts of the binary that forward traffic, probe servers or run programs on the real host. Many of them implement
+//! a port of `postroad-actors`, for which the simulation has its own implementation.
 //!
-//! Start with any module. None imports another, except that all may use [`handover`].
+//! The modules can be read in any order. They do not import each other, except that any of them may use [`handover`].
 //!
-//! | what | where |
+//! | Module | Purpose |
 //! |---|---|
-//! | the handover port, which passes connections from one worker to the next | [`handover`] |
-//! | the database balancer | [`balancer`] |
-//! | the media balancer | [`media`] |
-//! | probes of servers, and DNS answers that name the reachable ones | [`health`] |
-//! | replicas of workloads, and the keeper that stops each by its deadline | [`workload`] |
-//! | HTTP requests that go to replicas of workloads | [`ingress`] |
-//! | how much CPU, memory and file descriptors a node has left | [`resources`] |
-//! | the delivery of alerts | [`alert`] |
-//! | signed releases, and the choice of the program that a node runs | [`release`] |
+//! | [`handover`] | The handover port, which passes connections from one worker to the next |
+//! | [`balancer`] | The database balancer |
+//! | [`media`] | The media balancer |
+//! | [`health`] | Server probes, and DNS responses that list the reachable servers |
+//! | [`workload`] | Workload replicas, and the keeper that stops each replica by its deadline |
+//! | [`ingress`] | The HTTP proxy in front of workload replicas |
+//! | [`resources`] | Measures the CPU, memory and file descriptors that a node has left |
+//! | [`alert`] | Alert delivery |
+//! | [`release`] | Signed releases, and the selection of the binary that a node runs |
 
 pub mod alert;
 pub mod balancer;

@@ -1,8 +1,8 @@
-//! Starts a keeper's process. Under systemd the node connects to a socket, and systemd starts a unit for that
-//! connection. The keeper then has a delegated cgroup, outlives the node's unit and has a place in a shutdown,
-//! whichever user runs it. Elsewhere it is the node's child.
+//! Starts a keeper process. Under systemd, the node connects to a socket, and systemd starts a unit for that connection
+//! (socket activation). The keeper then has a delegated cgroup, outlives the node's unit, and is ordered correctly at
+//! shutdown, regardless of the user that it runs as. Without systemd, the keeper is a child of the node.
 //!
-//! Either way its standard input is its connection to the node.
+//! In both cases, the keeper's standard input is its connection to the node.
 
 use std::{
     env,
@@ -24,28 +24,28 @@ use tokio::{
 
 use super::process::KEEPER;
 
-/// Names the socket. The units of the node and of its keepers both set it.
+/// The environment variable that holds the socket's path. Both the node's unit and the keeper units set it.
 pub const SOCKET_VARIABLE: &str = "POSTROAD_KEEPER_SOCKET";
 
-/// The longest path that the kernel takes.
+/// The longest path that the kernel accepts.
 const PATH_BYTES_MAX: u64 = 4_096;
 
-/// Whether systemd starts the keepers. A keeper that is the node's child has no environment.
+/// Returns whether keepers are started by systemd. A keeper that is a child of the node has an empty environment.
 pub fn is_configured() -> bool {
     env::var_os(SOCKET_VARIABLE).is_some()
 }
 
-/// Starts a keeper in the directory of replicas. It returns the connection, and the process if that is a child.
+/// Starts a keeper in the replica directory. Returns the connection, and the child process if the node spawned it.
 pub(super) async fn start_keeper(program: &Path, directory: &Path) -> io::Result<(UnixStream, Option<Child>)> {
     if let Some(socket) = env::var_os(SOCKET_VARIABLE) {
         let shown = socket.display().to_string();
         match UnixStream::connect(&socket).await {
             Ok(mut stream) => {
-                // The unit does not name the directory, so that it cannot differ from the node's.
+                // Send the directory instead of configuring it in the unit, so that it always matches the node's.
                 stream.write_all(&[directory.as_os_str().as_bytes(), b"\0"].concat()).await?;
                 return Ok((stream, None));
             }
-            // The node's unit was installed without the others.
+            // The node's unit was installed without the keeper units.
             Err(error) if error.kind() == io::ErrorKind::NotFound => tracing::warn!(
                 "{shown} does not exist, so systemd neither enforces the replica's limits nor stops it cleanly. \
                  Install the units again, with the same flags as before: postroad service install"
@@ -56,14 +56,14 @@ pub(super) async fn start_keeper(program: &Path, directory: &Path) -> io::Result
     let (stream, theirs) = UnixStream::pair()?;
     let theirs = theirs.into_std()?;
     theirs.set_nonblocking(false)?;
-    // The command is dropped here with the keeper's end of the connection, which is to close when the keeper stops.
+    // Dropping the command closes our copy of the keeper's end, so the connection closes when the keeper exits.
     let mut command = Command::new(program);
     command.arg(KEEPER).env_clear().current_dir(directory);
     let child = command.stdin(OwnedFd::from(theirs)).stdout(Stdio::null()).stderr(Stdio::null()).spawn()?;
     Ok((stream, Some(child)))
 }
 
-/// Changes the working directory to the one that the node sends first, if systemd has started this keeper.
+/// If systemd started this keeper, reads the directory that the node sends first and makes it the working directory.
 pub(super) fn enter_directory(node: &StdUnixStream) -> io::Result<()> {
     if !is_configured() {
         return Ok(());

@@ -1,4 +1,4 @@
-//! A cgroup v2 contains all processes of a replica, limits them, and stops them at once.
+//! Manages the v2 cgroups that contain a replica's processes, limit their resources, and kill them all together.
 
 use std::{
     fs, io,
@@ -15,36 +15,36 @@ use super::{
     process::{is_busy, resident_bytes},
 };
 
-/// The group of keepers, since a group with limits below it may hold no process itself. It stays when it is empty: no
-/// process can remove the group that it is in.
+/// The leaf cgroup for keepers. It is needed because a cgroup that enables controllers for its children cannot contain
+/// processes itself. It is never removed, because a process cannot remove its own cgroup.
 const KEEPERS: &str = "postroad-keepers";
 
-/// The kernel's period for CPU time, in microseconds.
+/// The CPU bandwidth period, in microseconds.
 const CPU_PERIOD: u32 = 100_000;
 
-/// A group of our own.
+/// A cgroup that Postroad manages.
 #[derive(Debug)]
 pub(super) struct Cgroup {
     path: PathBuf,
 }
 
-/// Where cgroup v2 is mounted.
+/// Returns the mount point of cgroup v2.
 pub(super) fn root() -> Option<PathBuf> {
     let mounts = fs::read_to_string("/proc/thread-self/mountinfo").ok()?;
     mounts.lines().find(|line| line.contains(" - cgroup2 "))?.split(' ').nth(4).map(PathBuf::from)
 }
 
-/// Whether version 1 has the controllers, and version 2 is mounted beside it.
+/// Returns whether the host uses the hybrid layout, in which v1 has the controllers and v2 is mounted alongside it.
 pub(super) fn is_hybrid() -> bool {
     Path::new("/sys/fs/cgroup/unified/cgroup.procs").exists()
 }
 
-/// The group of version 2 below [`root`], from the text of a `/proc/PID/cgroup`.
+/// Extracts the v2 cgroup path, relative to [`root`], from the content of `/proc/PID/cgroup`.
 pub(super) fn unified_path(groups: &str) -> Option<&str> {
     groups.lines().find_map(|line| line.strip_prefix("0::/"))
 }
 
-/// The groups that this process is in, the outermost first.
+/// Returns this process's cgroup and its ancestors, outermost first.
 fn surrounding() -> Vec<PathBuf> {
     let groups = fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
     let Some(mut path) = root() else { return Vec::new() };
@@ -57,9 +57,9 @@ fn surrounding() -> Vec<PathBuf> {
     found
 }
 
-/// Where a keeper may create cgroups, best place first. A keeper started by systemd stays in its unit's cgroup, since
-/// all others belong to systemd. Any other keeper goes as far outside the node's cgroup as it may, so that it survives
-/// when a service manager stops that cgroup.
+/// Returns the cgroups under which a keeper may create its own, in order of preference. A keeper that systemd started
+/// stays in its unit's cgroup, because systemd owns all the others. Any other keeper moves as far out of the node's
+/// cgroup as it can, so that it survives when a service manager stops that cgroup.
 fn parents() -> Vec<PathBuf> {
     let mut groups = surrounding();
     if activation::is_configured() {
@@ -81,31 +81,30 @@ fn create(name: &str) -> io::Result<PathBuf> {
     result
 }
 
-/// Moves this process out of the group in which it was started.
+/// Moves this process out of the cgroup that it was started in.
 ///
-/// # Errors
-/// Where the host does not allow it.
+/// # Errors Fails if the host does not allow the move.
 pub(super) fn leave_node() -> io::Result<()> {
     Cgroup { path: create(KEEPERS)? }.add(getpid())
 }
 
 impl Cgroup {
-    /// Creates a group.
+    /// Creates a cgroup under the first parent that allows it.
     pub(super) fn new(name: &str) -> io::Result<Self> {
         Ok(Self { path: create(name)? })
     }
 
-    /// Creates the group at that path, and those around it.
+    /// Creates the cgroup at `path`, including any missing parents.
     pub(super) fn make(path: &Path) -> io::Result<Self> {
         fs::create_dir_all(path).map(|()| Self::at(path.to_owned()))
     }
 
-    /// Moves a process into it.
+    /// Moves a process into this cgroup.
     pub(super) fn add(&self, process: Pid) -> io::Result<()> {
         fs::write(self.path.join("cgroup.procs"), process.as_raw_nonzero().to_string())
     }
 
-    /// The group at that path.
+    /// Refers to the cgroup at `path` without creating it.
     pub(super) const fn at(path: PathBuf) -> Self {
         Self { path }
     }
@@ -114,10 +113,10 @@ impl Cgroup {
         &self.path
     }
 
-    /// Sets the limits for which this host has controllers here, and returns those.
+    /// Applies the limits whose controllers are available here, and returns the limits that took effect.
     pub(super) fn limit(&self, wanted: Limits) -> Limits {
         let set = |controller: &str, file: &str, value: String| {
-            // Enabled for the groups beside this one too, which changes nothing for them.
+            // This also enables the controller for sibling cgroups, which does not affect them.
             let enabled = self.path.with_file_name("cgroup.subtree_control");
             let _ = fs::write(enabled, format!("+{controller}"));
             fs::write(self.path.join(file), value).is_ok()
@@ -125,20 +124,20 @@ impl Cgroup {
         let quota = |percent: u32| format!("{} {CPU_PERIOD}", u64::from(percent) * u64::from(CPU_PERIOD) / 100);
         let memory_bytes = wanted.memory_bytes.filter(|bytes| set("memory", "memory.max", bytes.to_string()));
         if memory_bytes.is_some() {
-            // Otherwise it would swap at its limit. The file is missing where the kernel does not count swap.
+            // Keep the replica from swapping at its limit. The file does not exist if swap accounting is off.
             set("memory", "memory.swap.max", "0".to_owned());
-            // Otherwise the kernel would kill one process, and the rest would go on without it.
+            // Otherwise the OOM killer would kill a single process and leave the rest running without it.
             set("memory", "memory.oom.group", "1".to_owned());
         }
         Limits {
             memory_bytes,
             cpu_percent: wanted.cpu_percent.filter(|percent| set("cpu", "cpu.max", quota(*percent))),
-            // One of them is the first process, which is ours.
+            // Allow one extra task for the first process, which is Postroad's own.
             tasks: wanted.tasks.filter(|tasks| set("pids", "pids.max", (u64::from(*tasks) + 1).to_string())),
         }
     }
 
-    /// The same for a group two levels below the root, whose parent may have no controllers yet.
+    /// Like [`Self::limit`], for a cgroup two levels below the root whose parent may not have any controllers yet.
     pub(super) fn limit_nested(&self, wanted: Limits) {
         let Some(parent) = self.path.parent() else { return };
         for (controller, _) in needs(wanted) {
@@ -147,13 +146,13 @@ impl Cgroup {
         self.limit(wanted);
     }
 
-    /// Whether it has a limit of each kind that is wanted, whoever has set it.
+    /// Returns whether the cgroup has a limit of every kind in `wanted`, regardless of who set it.
     pub(super) fn has_limits(&self, wanted: Limits) -> bool {
         needs(wanted)
             .all(|(_, file)| fs::read_to_string(self.path.join(file)).is_ok_and(|value| !value.starts_with("max")))
     }
 
-    /// Whether it is proved that no process is in it or in a group below it.
+    /// Returns `true` only if it is certain that this cgroup and its descendants contain no process.
     pub(super) fn is_empty(&self) -> bool {
         match fs::read_to_string(self.path.join("cgroup.events")) {
             Ok(events) => events.lines().any(|line| line == "populated 0"),
@@ -161,7 +160,7 @@ impl Cgroup {
         }
     }
 
-    /// The processes in it and in the groups below it.
+    /// Lists the processes in this cgroup and its descendants.
     pub(super) fn processes(&self) -> Vec<i32> {
         let own = fs::read_to_string(self.path.join("cgroup.procs")).unwrap_or_default();
         let below = groups_in(&self.path).flat_map(|path| Self::at(path).processes());
@@ -176,8 +175,8 @@ impl Cgroup {
         fs::read_to_string(self.path.join("cgroup.freeze")).is_ok_and(|value| value.trim() == "1")
     }
 
-    /// Whether no thread in it or below it can run. The kernel calls a group frozen when either its own threads or the
-    /// groups below it are, so each group is asked.
+    /// Returns whether every thread in this cgroup and its descendants is frozen. Each cgroup is checked separately,
+    /// because the kernel reports a cgroup as frozen when either its own threads or its descendants are frozen.
     pub(super) fn stands_still(&self) -> bool {
         let read = |file: &str| fs::read_to_string(self.path.join(file));
         let (Ok(threads), Ok(entries)) = (read("cgroup.threads"), fs::read_dir(&self.path)) else {
@@ -192,20 +191,20 @@ impl Cgroup {
         (threads.is_empty() || is_frozen() || self.is_paused_in_version_1()) && inner.iter().all(Self::stands_still)
     }
 
-    /// Where both versions are mounted, `docker pause` uses the first. Its threads then never reach the second's freezer.
+    /// On a hybrid host, `docker pause` uses the v1 freezer, and the paused threads never reach the v2 freezer.
     fn is_paused_in_version_1(&self) -> bool {
         let Ok(name) = self.path.strip_prefix("/sys/fs/cgroup/unified") else { return false };
         let state = fs::read_to_string(Path::new("/sys/fs/cgroup/freezer").join(name).join("freezer.state"));
         state.is_ok_and(|state| state.trim() == "FROZEN")
     }
 
-    /// The memory and the CPU time that all in it use together.
+    /// Returns the total memory and CPU time that the cgroup's processes use.
     pub(super) fn usage(&self) -> HostUsage {
         let read = |file: &str| fs::read_to_string(self.path.join(file)).ok();
         let stat = read("cpu.stat").unwrap_or_default();
         let micros = stat.lines().find_map(|line| line.strip_prefix("usage_usec ")?.parse().ok());
-        // The kernel counts a group's memory only with the controller, which a hybrid host lacks, and which a group
-        // without a limit may lack anywhere.
+        // Memory accounting needs the memory controller. A hybrid host does not have it in v2, and on any host it may
+        // be disabled for a cgroup without a limit.
         let counted = read("memory.current").and_then(|bytes| bytes.trim().parse().ok());
         HostUsage {
             memory_bytes: counted.or_else(|| resident_bytes(&self.processes())),
@@ -213,33 +212,34 @@ impl Cgroup {
         }
     }
 
-    /// Whether the kernel has killed a process in it for lack of memory.
+    /// Returns whether the OOM killer has killed a process in this cgroup.
     pub(super) fn has_oom_kill(&self) -> bool {
         let events = fs::read_to_string(self.path.join("memory.events")).unwrap_or_default();
         events.lines().any(|line| line.strip_prefix("oom_kill ").is_some_and(|count| count != "0"))
     }
 
-    /// Kills every process in the cgroup. Before Linux 5.14 this does nothing, and the end of the PID namespace kills
-    /// them.
+    /// Kills every process in the cgroup. Before Linux 5.14 this has no effect, and the processes are killed when their
+    /// PID namespace is torn down.
     pub(super) fn kill(&self) {
         let _ = fs::write(self.path.join("cgroup.kill"), "1");
     }
 
-    /// Removes it with the groups that the replica has made in it; whether it is gone. The kernel removes no group that
-    /// has a process, and lets none enter a removed one.
+    /// Removes the cgroup and any child cgroups that the replica created, and returns whether it is gone. The kernel
+    /// never removes a cgroup that contains a process, and no process can join a removed cgroup.
     pub(super) fn remove(&self) -> bool {
         remove(&self.path)
     }
 }
 
-/// The controller and the file of each limit that is set.
+/// Returns the controller and the control file for each limit that is set.
 fn needs(limits: Limits) -> impl Iterator<Item = (&'static str, &'static str)> {
     let memory = limits.memory_bytes.map(|_| ("memory", "memory.max"));
     let cpu = limits.cpu_percent.map(|_| ("cpu", "cpu.max"));
     [memory, cpu, limits.tasks.map(|_| ("pids", "pids.max"))].into_iter().flatten()
 }
 
-/// The groups directly below one. A group has dozens of files, whose types come with their names.
+/// Lists the direct children of a cgroup. A cgroup has dozens of files, so this uses the file types in the directory
+/// listing.
 fn groups_in(path: &Path) -> impl Iterator<Item = PathBuf> + use<> {
     let entries = fs::read_dir(path).into_iter().flatten().flatten();
     entries.filter(|entry| entry.file_type().is_ok_and(|kind| kind.is_dir())).map(|entry| entry.path())

@@ -1,7 +1,8 @@
-//! Runs the command of a health check inside a replica.
+//! Runs a health check command inside a replica.
 //!
-//! Each check has a process of this program, which keeps the node's user and adopts the command's orphans. So it can
-//! kill all that the command has started, even a daemon, and touches nothing else of the replica.
+//! Each check runs under a helper process, which keeps the node's user and acts as a subreaper for the command. The
+//! helper can therefore kill everything that the command started, including daemons, without touching the rest of the
+//! replica.
 
 use std::{
     io::{self, BufReader, PipeReader, Read as _},
@@ -27,31 +28,31 @@ use super::{
     signals::BlockedSignals,
 };
 
-/// The word after [`KEEPER`] on the command line.
+/// The argument after [`KEEPER`] that selects this helper.
 pub(super) const PART: &str = "check";
 
-/// How much of the end of the command's output is kept, to find its last line.
+/// How many trailing bytes of the command's output are kept to find its last line.
 const TAIL_BYTES: usize = 4 << 10;
 
-/// How much of that line is reported. It has to fit into a line of the status.
+/// How much of the last line is reported. It must fit on one line of status output.
 const LINE_CHARS_MAX: usize = 120;
 
-/// How often the command's remains are killed, until they are gone.
+/// How often leftover processes are killed again until they are all gone.
 const KILL_AGAIN: Duration = Duration::from_millis(5);
 
-/// One run of a command. It holds secrets, so it has no `Debug`.
+/// One run of a health check command. It does not implement `Debug` because it contains secrets.
 #[derive(Serialize, Deserialize)]
 pub(super) struct Check {
-    /// The number of the node's request.
+    /// The ID of the node's request.
     pub(super) request: u64,
     pub(super) launch: Launch,
     pub(super) timeout: Duration,
-    /// The lines of the replica's secrets. Output that contains one is not reported.
+    /// The lines of the replica's secrets. Output that contains any of them is not reported.
     pub(super) secret_lines: Vec<String>,
 }
 
 impl Check {
-    /// Starts the check's process, which sends its answer to the keeper. The caller reaps it.
+    /// Spawns the helper process, which sends its result to the keeper. The caller must reap it.
     pub(super) fn spawn(&self, keeper: &UnixStream) -> io::Result<Pid> {
         let (stream, theirs) = UnixStream::pair()?;
         let stdin = OwnedFd::from(theirs);
@@ -72,14 +73,14 @@ impl Check {
         Err(last_line(&tail, &self.secret_lines).map_or_else(|| failure.clone(), |line| format!("{failure}: {line}")))
     }
 
-    /// The command's exit status; nothing if its time has run out.
+    /// Runs the command and returns its exit status, or `None` if it timed out.
     fn wait(&mut self, tail: &mut Vec<u8>) -> io::Result<Option<u8>> {
         let deadline = Instant::now() + self.timeout;
         set_child_subreaper(Some(getpid()))?;
         let children = BlockedSignals::new(&[Signal::CHILD])?;
         let (output, written) = io::pipe()?;
         ioctl_fionbio(&output, true)?;
-        // This copy stays open, so that `poll` never reports the end of the pipe.
+        // Keep our own write end open, so that `poll` never reports EOF on the pipe.
         let ends = [written.try_clone()?.into(), written.try_clone()?.into()];
         let command = self.launch.spawn(ends, Some(self.timeout)).map_err(io::Error::other)?;
         loop {
@@ -101,16 +102,16 @@ impl Check {
     }
 }
 
-/// Reads as much as a pipe holds and no more, so that a command that never stops writing still meets its timeout.
+/// Reads at most one pipe buffer, so that a command that writes continuously still times out.
 fn read_tail(output: &PipeReader, tail: &mut Vec<u8>) {
-    // The error says that the pipe is empty.
+    // An error only means that the pipe is empty.
     let _ = output.take(64 << 10).read_to_end(tail);
     tail.drain(..tail.len().saturating_sub(TAIL_BYTES));
 }
 
 fn last_line(tail: &[u8], secret_lines: &[String]) -> Option<String> {
     let text = String::from_utf8_lossy(tail);
-    // The first line of a full tail may begin in the middle of a secret.
+    // If the tail was truncated, its first line may start in the middle of a secret.
     let whole = text.lines().skip(usize::from(tail.len() == TAIL_BYTES));
     let line = whole.map(str::trim).filter(|line| !line.is_empty()).last()?;
     let plain = plain_words(line);
@@ -120,7 +121,7 @@ fn last_line(tail: &[u8], secret_lines: &[String]) -> Option<String> {
     Some(plain.chars().take(LINE_CHARS_MAX).collect())
 }
 
-/// The check's process. It answers when nothing of the command is left.
+/// The helper's entry point. It reports the result only after all of the command's processes are gone.
 pub(super) fn run(parent: &UnixStream) -> io::Result<u8> {
     forbid_core_dumps()?;
     let mut check: Check = hear(&mut BufReader::new(parent))?;

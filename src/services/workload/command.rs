@@ -1,8 +1,8 @@
-//! Runs an operator's command inside a replica that is a process.
+//! Runs an operator's command inside a process replica.
 //!
-//! Each command has a process of this program, as a [`check`](super::check) has. That process connects to a socket of
-//! the node, and gives it the ends of the command's pipes or its terminal, so no byte passes the keeper. When that
-//! connection ends, it ends the command.
+//! Like a [`check`](super::check), each command runs under a helper process. The helper connects to a socket of the
+//! node and passes it the command's pipes or terminal, so no data goes through the keeper. When that connection closes,
+//! the helper terminates the command.
 
 use std::{
     io::{self, BufReader},
@@ -31,26 +31,26 @@ use super::{
     signals::{BlockedSignals, system_signal},
 };
 
-/// The word after [`KEEPER`] on the command line.
+/// The argument after [`KEEPER`] that selects this helper.
 pub(super) const PART: &str = "command";
 
-/// How long the command's program may take to be executed before it counts as running, and so can be ended.
+/// How long to wait for the command's `exec`. After that, the command counts as running and can be terminated.
 const EXECUTE_MAX: Duration = Duration::from_secs(5);
 
-/// How often the command's remains are killed, until they are gone.
+/// How often leftover processes are killed again until they are all gone.
 const KILL_AGAIN: Duration = Duration::from_millis(5);
 
-/// One command. It holds secrets, so it has no `Debug`.
+/// A command to run. It does not implement `Debug` because it contains secrets.
 #[derive(Serialize, Deserialize)]
 pub(super) struct Command {
-    /// Where the node listens, in the working directory of keepers.
+    /// The node's listening socket, relative to the keepers' working directory.
     pub(super) socket: String,
     pub(super) launch: Launch,
     pub(super) terminal: Option<TerminalSize>,
     pub(super) stop_signal: ProcessSignal,
 }
 
-/// What the command's process tells the node, after the descriptors.
+/// A message from the helper to the node, sent after the file descriptors.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) enum CommandReport {
     Started(Result<(), String>),
@@ -67,7 +67,7 @@ pub(super) const fn window(size: TerminalSize) -> Winsize {
     Winsize { ws_row: size.rows, ws_col: size.columns, ws_xpixel: 0, ws_ypixel: 0 }
 }
 
-/// The node's ends, and the command's standard streams. The node has one end of a terminal, or one of each pipe.
+/// Creates the node's ends and the command's standard streams. The node gets the PTY master, or one end of each pipe.
 fn streams(terminal: Option<TerminalSize>) -> io::Result<(Vec<OwnedFd>, [OwnedFd; 3])> {
     let Some(size) = terminal else {
         let input = io::pipe()?;
@@ -85,7 +85,7 @@ fn streams(terminal: Option<TerminalSize>) -> io::Result<(Vec<OwnedFd>, [OwnedFd
 }
 
 impl Command {
-    /// Starts the command's process, which the caller reaps.
+    /// Spawns the helper process. The caller must reap it.
     #[allow(clippy::zombie_processes, reason = "a replica's first process reaps all its children")]
     pub(super) fn spawn(&self) -> io::Result<()> {
         let (stream, theirs) = UnixStream::pair()?;
@@ -99,18 +99,18 @@ impl Command {
         Ok((ends, command))
     }
 
-    /// Waits for the command's exit status. What a command leaves behind runs on, unless it was told to end.
+    /// Waits for the command's exit status. Background processes keep running, unless the command was told to stop.
     fn attend(&self, command: Pid, node: &UnixStream, signals: &BlockedSignals) -> io::Result<u8> {
         let mut orders = BufReader::new(node);
         let mut has_node = true;
         let mut kill_at = None::<Instant>;
         let hang_up = |kill_at: &mut Option<Instant>| {
-            // It leads a group, whose number is not used again before it is reaped.
+            // The command leads a process group, whose ID cannot be reused until the command is reaped.
             let _ = kill_process_group(command, Signal::HUP);
             kill_at.get_or_insert_with(|| Instant::now() + HANG_UP_GRACE);
         };
         loop {
-            // An interactive shell ignores the stop signal, and would hold up the replica's stop.
+            // An interactive shell ignores the stop signal, and would delay the replica's shutdown.
             if signals.take().contains(&system_signal(self.stop_signal).as_raw()) && self.terminal.is_some() {
                 hang_up(&mut kill_at);
             }
@@ -147,7 +147,7 @@ impl Command {
     }
 }
 
-/// The command's process.
+/// The helper's entry point.
 pub(super) fn run(parent: &UnixStream) -> io::Result<u8> {
     forbid_core_dumps()?;
     let mut command: Command = hear(&mut BufReader::new(parent))?;
@@ -158,7 +158,7 @@ pub(super) fn run(parent: &UnixStream) -> io::Result<u8> {
         Ok((ends, pid)) => (ends, Ok(pid)),
         Err(error) => (Vec::new(), Err(error)),
     };
-    // If the node has left, the wait below finds that out.
+    // If the node has disconnected, the wait below detects it.
     let report = CommandReport::Started(started.clone().map(drop));
     let _ = descriptors::send(&node, &ends).and_then(|()| say(&node, &report));
     drop(ends);

@@ -1,4 +1,4 @@
-//! The node's side of a [`command`](super::command) in a replica that is a process.
+//! The node's side of a [`command`](super::command) in a process replica: starts the command and forwards its streams.
 
 use std::{
     fs::{self, File},
@@ -36,13 +36,13 @@ use super::{
     replicas::{ANSWER_MAX, RunningReplica, STOPPED},
 };
 
-/// As much as a pipe holds.
+/// The capacity of a pipe.
 const READ_BYTES: usize = 64 << 10;
 
-/// How long after a command's exit its output stays open for what it has left in the background, as with Docker.
+/// How long the output stays open for background processes after a command exits. Docker behaves the same way.
 const LINGER: Duration = Duration::from_secs(2);
 
-/// A pipe, or the outside of a terminal.
+/// A pipe or a PTY master.
 type End = Arc<AsyncFd<OwnedFd>>;
 
 type Status = Arc<SetOnce<Result<i32, String>>>;
@@ -55,7 +55,7 @@ pub(super) async fn start(replica: &RunningReplica, wanted: CommandRequest) -> R
     let directory = replica.command_directory()?;
     let socket = format!("command-{}-{}.socket", std::process::id(), COMMANDS.fetch_add(1, Ordering::Relaxed));
     let failed = |error: io::Error| format!("the command's streams have not arrived: {error}");
-    // The whole path may be too long for the address of a socket.
+    // Bind through `/proc/self/fd`, because the full path may be too long for a socket address.
     let listener = File::open(directory)
         .and_then(|open| UnixListener::bind(format!("/proc/self/fd/{}/{socket}", open.as_raw_fd())))
         .map_err(failed)?;
@@ -65,12 +65,12 @@ pub(super) async fn start(replica: &RunningReplica, wanted: CommandRequest) -> R
         attach(listener.accept().await.map_err(failed)?.0, wanted.has_input).await.map_err(failed)?
     };
     let started = timeout(2 * ANSWER_MAX, starting).await;
-    // The node's next start removes it otherwise.
+    // If this fails, the node removes the file the next time that it starts.
     let _ = fs::remove_file(directory.join(&socket));
     started.unwrap_or_else(|_| Err(failed(io::ErrorKind::TimedOut.into())))
 }
 
-/// Takes over the streams that the command's process sends, or the reason why it has not started the command.
+/// Receives the command's streams from the helper process, or the reason why the command did not start.
 async fn attach(process: UnixStream, has_input: bool) -> io::Result<Result<StartedCommand, String>> {
     let ends = process.async_io(Interest::READABLE, || descriptors::receive(&process)).await?;
     let (mut reports, orders) = split(process);
@@ -99,7 +99,7 @@ async fn attach(process: UnixStream, has_input: bool) -> io::Result<Result<Start
     let input: CommandInput = if has_input { Box::pin(Input(Some(Arc::clone(input)))) } else { Box::pin(sink()) };
     let control = Arc::new(Control { orders, terminal, status: Arc::clone(&status) });
     tokio::spawn(async move {
-        // Only this task sets it.
+        // This cannot fail, because only this task sets the status.
         let _ = status.set(match reports.next().await {
             Some(CommandReport::Exited(status)) => Ok(status.into()),
             _ => Err(STOPPED.to_owned()),
@@ -115,7 +115,7 @@ async fn pass_output(end: End, is_error: bool, status: Status, sender: mpsc::Sen
     });
     let mut buffer = vec![0; READ_BYTES];
     loop {
-        // The read comes before the timeout, so that the timeout never cuts off output that is waiting.
+        // Poll the read before the timeout, so that the timeout never cuts off pending output.
         let length = tokio::select! {
             biased;
             () = sender.closed() => return,
@@ -125,7 +125,7 @@ async fn pass_output(end: End, is_error: bool, status: Status, sender: mpsc::Sen
         let part = match length {
             Ok(0) => return,
             Ok(length) => Ok(Written { is_error, bytes: buffer[..length].to_vec().into() }),
-            // A terminal reports this error once nobody has it open any more.
+            // A PTY master returns `EIO` once its other side is closed.
             Err(error) if Errno::from_io_error(&error) == Some(Errno::IO) => return,
             Err(error) => Err(format!("could not read the command's output: {error}")),
         };
@@ -136,7 +136,7 @@ async fn pass_output(end: End, is_error: bool, status: Status, sender: mpsc::Sen
     }
 }
 
-/// A pipe has no shutdown, so that closes it.
+/// The command's standard input. Pipes do not support shutdown, so shutting this down closes the descriptor.
 struct Input(Option<End>);
 
 impl AsyncWrite for Input {
@@ -144,7 +144,7 @@ impl AsyncWrite for Input {
         let Some(end) = &self.0 else { return Poll::Ready(Err(io::ErrorKind::BrokenPipe.into())) };
         loop {
             let mut guard = std::task::ready!(end.poll_write_ready(context))?;
-            // A terminal that nobody has open stays ready, though it takes nothing.
+            // A PTY whose other side is closed stays ready, but accepts no data.
             if guard.ready().is_write_closed() {
                 return Poll::Ready(Err(io::ErrorKind::BrokenPipe.into()));
             }
@@ -172,7 +172,7 @@ struct Control {
 
 impl Control {
     fn order(&self, order: CommandOrder) -> CommandFuture<()> {
-        // The command's process stops only after the command.
+        // Errors can be ignored, because the helper exits only after the command.
         let _ = self.orders.send(&order);
         Box::pin(ready(Ok(())))
     }

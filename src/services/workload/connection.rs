@@ -1,4 +1,4 @@
-//! The connections between a node, a keeper and the processes that it starts: messages as lines, both ways.
+//! Line-based message connections between the node, a keeper, and the processes that the keeper starts.
 
 use std::io::{self, BufRead, Write};
 
@@ -17,26 +17,26 @@ use tokio::{
 
 use super::message::{line, read};
 
-/// The messages that come in.
+/// The receiving half of a connection.
 #[derive(Debug)]
 pub(super) struct Incoming(Lines<BufReader<OwnedReadHalf>>);
 
-/// The way out for messages.
+/// The sending half of a connection.
 #[derive(Debug)]
 pub(super) struct Outgoing(OwnedWriteHalf);
 
-/// Both directions of a connection.
+/// Splits a connection into its two halves.
 pub(super) fn split(stream: UnixStream) -> (Incoming, Outgoing) {
     let (read, write) = stream.into_split();
     (Incoming(BufReader::new(read).lines()), Outgoing(write))
 }
 
-/// Sends a message, and waits until there is room for it.
+/// Sends a message, blocking until it is written.
 pub(super) fn say(mut to: impl Write, message: &impl Serialize) -> io::Result<()> {
     to.write_all(line(message).as_bytes())
 }
 
-/// Waits for what the other side says, or for its end.
+/// Blocks until a message arrives or the peer closes the connection.
 pub(super) fn hear<T: DeserializeOwned>(from: &mut impl BufRead) -> io::Result<T> {
     let mut line = String::new();
     from.read_line(&mut line)?;
@@ -44,7 +44,8 @@ pub(super) fn hear<T: DeserializeOwned>(from: &mut impl BufRead) -> io::Result<T
 }
 
 impl Incoming {
-    /// The next message; nothing once the other side has ended. What only newer releases know is left out.
+    /// Returns the next message, or `None` once the peer has closed the connection. Unknown messages from newer
+    /// releases are skipped.
     pub(super) async fn next<T: DeserializeOwned>(&mut self) -> Option<T> {
         while let Ok(Some(line)) = self.0.next_line().await {
             if let Some(message) = read(&line) {
@@ -56,17 +57,17 @@ impl Incoming {
 }
 
 impl Outgoing {
-    /// Sends a message without ever waiting.
+    /// Sends a message without blocking.
     ///
-    /// # Errors
-    /// When the other side has ended, or has left so much unread that no more fits into the socket.
+    /// # Errors Fails if the peer has closed the connection, or if the socket buffer is full because the peer is not
+    /// reading.
     pub(super) fn send(&self, message: &impl Serialize) -> io::Result<()> {
-        // Not by tokio, which refuses the first message of a connection before it has waited for it.
+        // Bypass tokio, which rejects the first write on a connection until it has polled for readiness.
         send(self.0.as_ref(), line(message).as_bytes(), SendFlags::DONTWAIT | SendFlags::NOSIGNAL)?;
         Ok(())
     }
 
-    /// Whether the other side has ended.
+    /// Returns whether the peer has closed the connection.
     pub(super) fn is_closed(&self) -> bool {
         let mut connection = [PollFd::new(self.0.as_ref(), PollFlags::empty())];
         let _ = poll(&mut connection, Some(&Timespec::default()));

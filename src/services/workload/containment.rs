@@ -1,4 +1,4 @@
-//! How a host contains all processes of a replica, so that stopping it leaves nothing behind.
+//! Contains all processes of a replica, so that stopping the replica leaves nothing behind.
 
 use std::io::{self, PipeWriter};
 
@@ -14,19 +14,19 @@ use super::{
     signals::system_signal,
 };
 
-/// A prepared replica in a PID namespace. The kernel kills a namespace with its first process, which has exited only
-/// when all others have.
+/// A prepared replica in a PID namespace. When the namespace's first process dies, the kernel kills all the others, and
+/// reports the exit of the first process only after they are gone.
 pub(super) struct Containment {
     pub(super) first: FirstProcess,
     pub(super) group: Option<Cgroup>,
-    /// The limits in force.
+    /// The limits that are in effect.
     pub(super) limits: Limits,
     stop_signal: Signal,
 }
 
 impl Containment {
-    /// Prepares a replica: its first process waits where the replica will run. After an error nothing of the replica is
-    /// left.
+    /// Prepares a replica by starting its first process, which waits inside the containment. On error, nothing is left
+    /// behind.
     pub(super) fn prepare(kind: ContainmentKind, replica: &ReplicaSpec, output: &PipeWriter) -> io::Result<Self> {
         match kind {
             ContainmentKind::Cgroup => Self::in_group(replica, output),
@@ -44,7 +44,7 @@ impl Containment {
         match first {
             Ok(first) => Ok(Self::around(first, Some(group), replica)),
             Err(error) => {
-                // The cgroup is empty. A first process that was prepared has not entered it, and exits by itself.
+                // The cgroup is empty. If a first process was started, it never joined the cgroup and exits on its own.
                 group.remove();
                 Err(error)
             }

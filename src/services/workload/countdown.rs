@@ -1,5 +1,5 @@
-//! What every keeper does, whatever its replica consists of: it lets nodes find it, and carries out the decisions of
-//! [`Keeper`] in time.
+//! Logic that process keepers and container keepers share: making the keeper discoverable by the node, and executing
+//! the decisions of [`Keeper`] on time.
 
 use std::{
     fs::{self, Permissions},
@@ -26,7 +26,7 @@ use super::{
 
 const STOPPING: &str = "the replica is stopping";
 
-/// The connection to the newest node that has connected.
+/// The connection to the node process that connected most recently.
 pub(crate) struct Node {
     pub(super) incoming: Incoming,
     outgoing: Outgoing,
@@ -38,19 +38,19 @@ impl Node {
         Self { incoming, outgoing }
     }
 
-    /// A node that has stopped needs no report, and waits for no answer.
+    /// Sends a report. Errors are ignored, because a node that has exited is not waiting for anything.
     pub(super) fn tell(&self, report: &Report) {
         let _ = self.outgoing.send(report);
     }
 
     pub(super) fn replace(&mut self, stream: UnixStream) {
-        // Without this report, a node that is just stopping would take the closed connection for the keeper's death.
+        // Without this report, a node that is shutting down would mistake the closed connection for the keeper's death.
         self.tell(&Report::Replaced);
         *self = Self::new(stream);
     }
 }
 
-/// Lets later nodes find the keeper and its replica.
+/// Creates the socket and the record through which later node processes find the keeper and its replica.
 pub(super) fn publish(record: &KeeperRecord) -> io::Result<UnixListener> {
     let label = &record.label;
     let listener = UnixListener::bind(label.socket_file())?;
@@ -61,25 +61,25 @@ pub(super) fn publish(record: &KeeperRecord) -> io::Result<UnixListener> {
     Ok(listener)
 }
 
-/// Undoes [`publish`], as far as that has come.
+/// Undoes [`publish`], even if it only partly succeeded.
 pub(super) fn withdraw(label: &ReplicaLabel) {
     for file in [label.record_file(), label.socket_file()] {
         let _ = fs::remove_file(file);
     }
 }
 
-/// The processes of a replica, as a keeper stops them.
+/// The processes of a replica, as seen by the keeper that has to stop them.
 pub(super) trait Subject {
-    /// Why the replica has stopped by itself, if it has.
+    /// Returns the reason if the replica has exited on its own.
     fn own_end(&self) -> Option<ReplicaEnd>;
 
-    /// Whether a program still runs that a stop signal is meant for.
+    /// Returns whether a program that should receive the stop signal is still running.
     fn is_running(&self) -> bool;
 
     /// Asks the replica to stop.
     fn terminate(&mut self);
 
-    /// Kills what there is, and returns whether it is proved that nothing is left and that nothing can start.
+    /// Kills everything. Returns `true` only if it is certain that nothing is left and nothing can start.
     fn kill_all(&mut self) -> bool;
 }
 
@@ -88,23 +88,24 @@ pub(super) struct Countdown<'a> {
     keeper: Keeper,
     clock: BootClock,
     kill_timer: &'a mut KillTimer,
-    /// When it completes, [`Event::Timer`] is due.
+    /// [`Event::Timer`] is due when this timer fires.
     pub(super) timer: Timer,
     pub(super) freezer: Freezer,
-    /// Why the replica stops, once that is so.
+    /// Why the replica is stopping, or `None` while it is running.
     pub(super) end: Option<ReplicaEnd>,
 }
 
 impl<'a> Countdown<'a> {
-    /// Starts the countdown. It fails if the node has closed its connection, or if too little time is left to stop the
-    /// replica. The caller must publish its record first: otherwise a node that is just starting could look for
-    /// replicas and miss this one.
+    /// Starts the countdown. Fails if the node has closed its connection, or if there is too little time left to stop
+    /// the replica. The caller must publish its record first, or a starting node could miss this replica when it scans
+    /// for replicas.
     pub(super) fn start(deadline: Deadline, node: &Node, kill_timer: &'a mut KillTimer) -> Result<Self, StartError> {
         if node.outgoing.is_closed() {
             return Err(StartError::NoKeeper { error: "the node has stopped".to_owned() });
         }
         let clock = BootClock::start()?;
-        // Read at the last moment: preparing may have taken long, and the host may have slept.
+        // Read the clock as late as possible, because preparation may have been slow or the host may have been
+        // suspended.
         let keeper = Keeper::new(clock.now(), deadline).ok_or(StartError::TooLate)?;
         kill_timer.set(keeper.killed_at(clock.now()))?;
         let timer = clock.sleep_until(deadline.ends_from());
@@ -115,12 +116,12 @@ impl<'a> Countdown<'a> {
         self.keeper.phase
     }
 
-    /// Whether a planned stop is under way, and the deadline does not force it yet.
+    /// Returns whether a planned stop is in progress and the deadline does not force it yet.
     pub(super) fn has_time(&self) -> bool {
         matches!(self.keeper.phase, Phase::Stopping { .. }) && self.clock.now() < self.keeper.deadline.ends_from()
     }
 
-    /// `groups` are the cgroups that have the replica's processes, or why there are none.
+    /// Handles a freeze or thaw request. `groups` is the replica's cgroups, or the reason why it has none.
     pub(super) fn on_pause(&mut self, asked: &Request<Pause>, groups: Result<Vec<PathBuf>, &str>, node: &Node) {
         let groups = if self.keeper.phase == Phase::Running { groups } else { Err(STOPPING) };
         match asked.action {
@@ -129,7 +130,7 @@ impl<'a> Countdown<'a> {
         }
     }
 
-    /// Lets the behavior decide, and does what it says.
+    /// Passes an event to the behavior and executes the resulting effects.
     pub(super) fn on(&mut self, event: Event, subject: &mut impl Subject, node: &Node) {
         let before = self.keeper.phase;
         let now = self.clock.now();
@@ -142,7 +143,7 @@ impl<'a> Countdown<'a> {
         self.keeper.on(Turn { now, ..Turn::default() }, event, &mut effects);
         if before == Phase::Running && self.keeper.phase != Phase::Running {
             self.end.get_or_insert(end);
-            // A frozen program could not use its time to stop.
+            // Thaw the replica, because a frozen program cannot shut down gracefully.
             self.freezer.interrupt(STOPPING);
         }
         if let Some(kill) = StopKill::of(before, self.keeper.phase, now)
@@ -163,7 +164,8 @@ impl<'a> Countdown<'a> {
                 Effect::Confirm(shortened) => answer = Some(shortened),
             }
         }
-        // If this fails, the timer keeps its former time. That is safe unless the node relies on a shorter deadline.
+        // If this fails, the timer keeps its previous expiry. That is safe unless the node relies on a shorter
+        // deadline.
         let is_timer_set = self.kill_timer.set(self.keeper.killed_at(now)).is_ok();
         if is_timer_set && let Some(shortened) = answer {
             node.tell(&Report::Shortened(shortened));

@@ -1,4 +1,4 @@
-//! Passes open files to another process, over a Unix socket. They travel with one byte of their own.
+//! Passes file descriptors to another process over a Unix socket, attached to a one-byte message.
 
 use std::{
     io::{self, IoSlice, IoSliceMut},
@@ -14,7 +14,7 @@ use rustix::{
     },
 };
 
-/// The three standard streams.
+/// Enough for the three standard streams.
 const FILES_MAX: usize = 3;
 
 pub(super) fn send(to: impl AsFd, files: &[OwnedFd]) -> io::Result<()> {

@@ -1,18 +1,21 @@
-//! Containers on this host's Docker or Podman. The node talks to the engine, and each replica's keeper talks only to the
-//! kernel.
+//! Runs containers on this host's Docker or Podman. Only the node talks to the engine. A replica's keeper relies only
+//! on the kernel.
 //!
-//! - [`engine`]: the port through which the node's actors reach the engine
-//! - [`client`]: calls to the engine's API; [`names`]: how a node marks what it creates
-//! - `inspect`, `events`, `exec`, `output`: the states of containers, their changes, commands in them, what they write
-//! - `foreign`: the containers that could be adopted
-//! - `early_checks`: the health checks of containers that have just started
-//! - `commands`, `attach`: commands that have input or a terminal, and their streams
-//! - [`definition`], [`compose`]: what containers are made from; `obstacles`: what keeps them from being a workload
-//! - `project`: the names, networks and records of a Compose project; `template`: copies of a container
-//! - [`images`]: pinned images, and how they get to this host
+//! - [`engine`]: the port through which the node's actors use the engine
+//! - [`client`]: the engine API client
+//! - [`names`]: the names and labels of everything that a node creates
+//! - `inspect`, `events`, `exec`, `output`: container state, state changes, commands and logs
+//! - `foreign`: lists containers that could be adopted
+//! - `early_checks`: runs health checks on containers that have just started
+//! - `commands`, `attach`: interactive commands and their streams
+//! - [`definition`], [`compose`]: the stored descriptions that containers are created from
+//! - `obstacles`: finds settings that prevent a container from becoming a workload
+//! - `project`: the names, networks and records of a Compose project
+//! - `template`: copies a container
+//! - [`images`]: pins images and transfers them to this host
 //! - [`mounts`]: volumes and bind mounts
 //! - [`network`]: sockets inside containers
-//! - [`fence`]: the keepers of containers
+//! - [`fence`]: the keeper for containers
 
 mod attach;
 pub mod client;

@@ -1,4 +1,4 @@
-//! The input and output of a command or a container, over a connection that the engine has handed over.
+//! Streams the input and output of a command or a container over an upgraded (hijacked) engine connection.
 
 use std::{collections::VecDeque, fs};
 
@@ -16,19 +16,19 @@ use tokio::{
 
 use super::client::{Client, Request, multiplexed};
 
-/// How much is read at once, and how far ahead of the reader while the command runs.
+/// The read size, and the read-ahead limit while the command is running.
 const READ_BYTES: usize = 64 << 10;
 
-/// How far the output is read ahead once the command has exited. Docker drops what is not read within two seconds of
-/// the exit, and tells nobody. Its buffers and the pipes before them hold less than half of this.
+/// The read-ahead limit after the command has exited. Docker silently drops output that is not read within two seconds
+/// of the exit. Its buffers and the pipes that feed them hold less than half of this amount.
 const READ_AHEAD_BYTES_MAX: usize = 8 << 20;
 
-/// The keys by which a terminal is detached. Docker has no way to turn that off, and holds back what may be their
-/// beginning. Its own begin with Ctrl-P, which shells use.
+/// The key sequence that detaches a terminal. Docker cannot disable detaching, and it holds back input that could be
+/// the start of the sequence. The default sequence starts with Ctrl-P, which shells use.
 pub(super) const DETACH_KEYS: &str = "ctrl-@,ctrl-_,ctrl-^,ctrl-],ctrl-@,ctrl-^,ctrl-_,ctrl-]";
 
-/// Sends `request`, which is `POST /exec/ID/start` or `POST /containers/ID/attach`. `exited` completes as soon as the
-/// command's process is gone: see [`exit_of`].
+/// Sends `request`, which is `POST /exec/ID/start` or `POST /containers/ID/attach`, and returns the streams. `exited`
+/// must complete as soon as the command's process exits (see [`exit_of`]).
 pub(super) async fn attach(
     client: &Client,
     request: Request,
@@ -38,12 +38,12 @@ pub(super) async fn attach(
     let (reader, writer) = split(TokioIo::new(client.upgrade(request).await?));
     let (sender, output) = mpsc::channel(1);
     tokio::spawn(pass_output(reader, wanted.terminal.is_some(), exited, sender));
-    // Without input, the engine would take a shutdown for the client's departure.
+    // If the command has no input, the engine would treat a shutdown as a client disconnect.
     let input: CommandInput = if wanted.has_input { Box::pin(writer) } else { Box::pin(sink()) };
     Ok((input, output))
 }
 
-/// Completes when a process of a container has exited. The engine says so only after it has dropped the output.
+/// Completes when a container's process exits. The engine reports the exit only after it has dropped unread output.
 pub(super) async fn exit_of(pid: Pid, container: &str) {
     let Ok(process) = pidfd_open(pid, PidfdFlags::empty()) else { return };
     #[allow(deprecated, reason = "safe for an OwnedFd, while the replacement needs an unsafe block")]
@@ -55,7 +55,7 @@ pub(super) async fn exit_of(pid: Pid, container: &str) {
     }
 }
 
-/// Whether a process belongs to a container. A number from the engine may have gone to another process meanwhile.
+/// Returns whether a process belongs to a container. A PID that the engine reported may have been reused since.
 pub(super) fn is_in(pid: Pid, container: &str) -> bool {
     let groups = fs::read_to_string(format!("/proc/{}/cgroup", pid.as_raw_nonzero())).unwrap_or_default();
     !container.is_empty() && groups.contains(container)
@@ -86,7 +86,7 @@ async fn pass_output(
                 }
             }
             read = reader.read_buf(&mut received), if has_room && end.is_none() => {
-                // The kernel reports a reset, after all output, if the engine has left input unread.
+                // If the engine closes with unread input, the kernel reports a reset after all the output.
                 let has_ended = match read {
                     Ok(count) => count == 0,
                     Err(error) if error.kind() == std::io::ErrorKind::ConnectionReset => true,
@@ -117,7 +117,7 @@ async fn pass_output(
     }
 }
 
-/// A terminal's output has no headers.
+/// Takes the next chunk of output from `received`. Terminal output has no frame headers.
 fn take(received: &mut BytesMut, has_terminal: bool, has_ended: bool) -> Result<Option<Written>, &'static str> {
     if has_terminal {
         return Ok((!received.is_empty()).then(|| Written { is_error: false, bytes: received.split().freeze() }));

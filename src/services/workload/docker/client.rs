@@ -1,7 +1,6 @@
-//! Calls to the engine's API on its Unix socket, each with a deadline and with errors that people can act on.
+//! A client for the engine API on its Unix socket. Every call has a deadline and returns actionable errors.
 //!
-//! Requests and answers are raw JSON, because the types of a client library lose the fields and fail on the states that
-//! they do not know.
+//! Requests and responses are raw JSON, because typed client libraries drop unknown fields and fail on unknown states.
 
 pub(super) mod multiplexed;
 mod stream;
@@ -31,16 +30,16 @@ pub(super) use self::multiplexed::Message;
 pub use self::stream::Stream;
 use self::version::ApiVersion;
 
-/// How long a call may take unless its request says otherwise. A start takes a second, and ten on a busy host.
+/// The default timeout for a call. Starting a container takes about a second, or ten on a busy host.
 const CALL_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// How long the engine may take to describe itself. It bounds how soon a hung engine is reported.
+/// The timeout for version and info requests. It determines how quickly a hung engine is reported.
 const INFO_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The longest answer that is read whole. A list of a thousand containers takes 2 MiB.
+/// The size limit for a buffered response. A list of a thousand containers is 2 MiB.
 const ANSWER_BYTES_MAX: usize = 16 << 20;
 
-/// What the engine's own error messages are cut to.
+/// The length to which the engine's error messages are truncated.
 const MESSAGE_CHARS_MAX: usize = 600;
 
 const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'.');
@@ -48,14 +47,14 @@ const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'
 #[derive(Clone, Debug)]
 pub struct Client {
     socket: Arc<Path>,
-    /// What was negotiated, until the engine goes away or refuses it.
+    /// The negotiated API version. It is kept until the engine becomes unreachable or rejects it.
     version: Arc<Mutex<Option<ApiVersion>>>,
 }
 
-/// It has no `Debug`, because its body and headers may hold passwords.
+/// An API request. It does not implement `Debug` because its body and headers may contain passwords.
 pub struct Request {
     method: Method,
-    /// Without the API's version.
+    /// The path without the API version prefix.
     path: String,
     headers: Vec<(&'static str, String)>,
     body: Bytes,
@@ -65,7 +64,7 @@ pub struct Request {
 #[derive(Debug)]
 pub struct Answer {
     pub status: StatusCode,
-    /// Null if it is empty, and a string if it is no JSON.
+    /// Null if the body is empty, and a string if it is not JSON.
     pub body: Value,
 }
 
@@ -86,7 +85,7 @@ impl Request {
         Self::new(Method::DELETE, path.into())
     }
 
-    /// Null stands for no body, which is all that some calls accept.
+    /// Sets a JSON body. Null means no body, because some calls reject any body.
     #[must_use]
     pub fn json(self, body: &Value) -> Self {
         if body.is_null() {
@@ -108,10 +107,10 @@ impl Request {
 }
 
 impl Answer {
-    /// The body of a success. "Not modified" is one, since the engine says so of a container that has started already.
+    /// Returns the body of a successful response. "Not Modified" counts as success, because the engine returns it for a
+    /// container that is already started.
     ///
-    /// # Errors
-    /// The engine's message.
+    /// # Errors Returns the engine's message for any error status.
     pub fn success(self) -> Result<Value, EngineError> {
         if self.status.as_u16() < 400 { Ok(self.body) } else { Err(refusal(self.status, self.message())) }
     }
@@ -121,9 +120,9 @@ impl Answer {
     }
 }
 
-/// The error of an answer with this status.
+/// Converts an error response into an [`EngineError`].
 fn refusal(status: StatusCode, message: &str) -> EngineError {
-    /// How dockerd reports that containerd is away, or that it is shutting down itself.
+    /// Messages with which dockerd reports that containerd is unavailable, or that dockerd is shutting down.
     const AWAY: [&str; 5] =
         ["transport is closing", "connection error", "context deadline exceeded", "context canceled", "shutting down"];
     let is_away = status.is_server_error() && AWAY.iter().any(|words| message.contains(words));
@@ -135,7 +134,7 @@ fn refusal(status: StatusCode, message: &str) -> EngineError {
         _ if is_away => EngineErrorKind::Unanswered,
         _ => EngineErrorKind::Refused,
     };
-    // Each layer of the runtime puts its own words before the cause, which would then not fit into a report.
+    // Each layer of the runtime adds its own prefix. Strip the prefixes so that the root cause fits in a report.
     let cause = |text, wrapper| str::rsplit_once(text, wrapper).map_or(text, |(_, cause)| cause);
     let message = ["create failed: ", "unable to start container process: "].into_iter().fold(message, cause);
     let message: String = message.trim().chars().take(MESSAGE_CHARS_MAX).collect();
@@ -143,12 +142,12 @@ fn refusal(status: StatusCode, message: &str) -> EngineError {
     EngineError::new(kind, format!("the container engine answered: {said}"))
 }
 
-/// A value of a query, or a part of a path.
+/// Percent-encodes a query value or a path segment.
 pub fn escaped(text: &str) -> String {
     utf8_percent_encode(text, ESCAPED).to_string()
 }
 
-/// The query parameter that filters a list. A key may be repeated.
+/// Builds the `filters` query parameter for a list request. Keys may be repeated.
 pub fn filters(wanted: &[(&str, &str)]) -> String {
     let mut keys = std::collections::BTreeMap::<&str, Vec<&str>>::new();
     for (key, value) in wanted {
@@ -158,7 +157,7 @@ pub fn filters(wanted: &[(&str, &str)]) -> String {
 }
 
 impl Client {
-    /// Nothing is connected before the first call.
+    /// Creates a client. It does not connect until the first call.
     pub fn new(socket: PathBuf) -> Self {
         Self { socket: socket.into(), version: Arc::default() }
     }
@@ -167,34 +166,29 @@ impl Client {
         &self.socket
     }
 
-    /// # Errors
-    /// As [`Self::call`].
+    /// # Errors See [`Self::call`].
     pub async fn get(&self, path: &str) -> Result<Value, EngineError> {
         self.call(Request::get(path)).await
     }
 
-    /// # Errors
-    /// As [`Self::call`].
+    /// # Errors See [`Self::call`].
     pub async fn post(&self, path: &str, body: &Value) -> Result<Value, EngineError> {
         self.call(Request::post(path).json(body)).await
     }
 
-    /// # Errors
-    /// As [`Self::call`].
+    /// # Errors See [`Self::call`].
     pub async fn delete(&self, path: &str) -> Result<(), EngineError> {
         self.call(Request::delete(path)).await.map(drop)
     }
 
-    /// # Errors
-    /// When the engine is away, does not answer in time, or refuses.
+    /// # Errors Fails if the engine is unreachable, times out, or rejects the request.
     pub async fn call(&self, request: Request) -> Result<Value, EngineError> {
         self.send(request).await?.success()
     }
 
-    /// The whole answer, whatever its status.
+    /// Sends a request and returns the complete response, regardless of its status.
     ///
-    /// # Errors
-    /// When the engine is away or does not answer in time.
+    /// # Errors Fails if the engine is unreachable or times out.
     pub async fn send(&self, request: Request) -> Result<Answer, EngineError> {
         let answer = async {
             match self.exchange(&request).await? {
@@ -205,26 +199,24 @@ impl Client {
         self.within(request.timeout, answer).await
     }
 
-    /// A successful answer whose body the caller reads under its own deadlines.
+    /// Sends a request and returns a successful response. The caller reads the body and applies its own deadlines.
     ///
-    /// # Errors
-    /// As [`Self::call`].
+    /// # Errors See [`Self::call`].
     pub async fn open(&self, request: Request) -> Result<Response<Incoming>, EngineError> {
         let answer = self.within(request.timeout, self.exchange(&request)).await?;
         answer.map_err(|answer| refusal(answer.status, answer.message()))
     }
 
-    /// A successful answer, of which each part may take as long as the request's timeout.
+    /// Sends a request and streams the successful response. The request's timeout applies to each chunk separately.
     ///
-    /// # Errors
-    /// As [`Self::call`].
+    /// # Errors See [`Self::call`].
     pub async fn stream(&self, request: Request) -> Result<Stream, EngineError> {
         let pause_max = request.timeout;
         Ok(Stream::new(self.clone(), self.open(request).await?.into_body(), pause_max))
     }
 
-    /// Posts an archive that is still being written. The caller sets the deadline, since only it knows when the archive
-    /// ends.
+    /// Uploads an archive while it is still being written. The caller sets the deadline, because only the caller knows
+    /// when the archive ends.
     pub(super) async fn upload(&self, path: &str, archive: Body) -> Result<Stream, EngineError> {
         let version = self.version().await?;
         let built = hyper::Request::post(format!("/v{version}{path}"))
@@ -235,7 +227,7 @@ impl Client {
         let socket = UnixStream::connect(&self.socket).await.map_err(|error| self.unreachable(&error))?;
         let (mut sender, connection) =
             http1::handshake(TokioIo::new(socket)).await.map_err(|error| self.broken(&error))?;
-        // The set closes the connection if the caller gives up before the answer.
+        // Dropping the set closes the connection if the caller cancels before the response arrives.
         let mut task = JoinSet::new();
         task.spawn(connection);
         let response = sender.send_request(built).await.map_err(|error| self.broken(&error))?;
@@ -247,16 +239,15 @@ impl Client {
         Ok(Stream::new(self.clone(), response.into_body(), Duration::MAX))
     }
 
-    /// The connection itself, which the engine hands over for the input and output of a command.
+    /// Sends a request and returns the upgraded connection, which carries a command's input and output.
     pub(super) async fn upgrade(&self, request: Request) -> Result<Upgraded, EngineError> {
         let request = request.header("connection", "Upgrade".to_owned()).header("upgrade", "tcp".to_owned());
         hyper::upgrade::on(self.open(request).await?).await.map_err(|error| self.broken(&error))
     }
 
-    /// Describes the engine, and negotiates the version of its API again.
+    /// Describes the engine, and renegotiates the API version.
     ///
-    /// # Errors
-    /// As [`Self::call`], and when the engine is too old or its containers cannot be fenced.
+    /// # Errors Fails like [`Self::call`], and also if the engine is too old or its containers cannot be fenced.
     pub async fn info(&self) -> Result<EngineInfo, EngineError> {
         let (_, about) = self.within(INFO_TIMEOUT, self.negotiate()).await?;
         let info = self.call(Request::get("/info").timeout(INFO_TIMEOUT)).await?;
@@ -288,10 +279,10 @@ impl Client {
         timeout(limit, call).await.unwrap_or_else(|_| Err(self.silent(limit)))
     }
 
-    /// The response to a request that has succeeded, or else the whole answer.
+    /// Sends a request. Returns a successful response with its body unread, or an error response with its body read.
     async fn exchange(&self, request: &Request) -> Result<Result<Response<Incoming>, Answer>, EngineError> {
         let mut version = self.version().await?;
-        // At most twice, since the second round has what the engine has just named.
+        // Retry at most once, because the second attempt uses a freshly negotiated version.
         let mut may_negotiate = true;
         loop {
             let response = self.request(request, &format!("/v{version}{}", request.path)).await?;
@@ -316,7 +307,7 @@ impl Client {
         }
     }
 
-    /// Also returns what the engine says about its version.
+    /// Negotiates the API version, and returns it along with the engine's `/version` response.
     async fn negotiate(&self) -> Result<(ApiVersion, Value), EngineError> {
         let response = self.request(&Request::get(String::new()), "/version").await?;
         let about = self.read(response).await?.success().ok().filter(|about| about["ApiVersion"].is_string());
@@ -329,7 +320,7 @@ impl Client {
         Ok((version, about))
     }
 
-    /// Each request has its own connection, so none is sent over one that the engine has just closed.
+    /// Sends a request on a new connection, so that it cannot race with the engine closing an idle one.
     async fn request(&self, request: &Request, path: &str) -> Result<Response<Incoming>, EngineError> {
         let mut builder = hyper::Request::builder().method(&request.method).uri(path).header(header::HOST, "engine");
         for (name, value) in &request.headers {
@@ -338,7 +329,7 @@ impl Client {
         let built = builder.body(Full::new(request.body.clone()));
         let built = built.map_err(|error| EngineError::refused(format!("{path} is not a valid request: {error}")))?;
         let socket = UnixStream::connect(&self.socket).await.map_err(|error| self.unreachable(&error))?;
-        // Boxed, because the future of every caller would otherwise have room for a connection.
+        // Boxed, because the connection state would otherwise enlarge every caller's future.
         let answer = Box::pin(postroad_http::send(socket, built)).await.map_err(|error| self.broken(&error))?;
         Ok(answer.into_response())
     }

@@ -1,7 +1,7 @@
-//! Commands in a running container that have input or a terminal, and no time limit.
+//! Runs interactive commands in a running container. They can have input or a terminal, and have no timeout.
 //!
-//! The engine lets such a command run on when its client is gone. So each has a file while it runs, and the node's next
-//! worker ends those that it finds.
+//! The engine keeps such a command running after its client disconnects. Each running command is therefore recorded in
+//! a file, and the node's next worker terminates any commands that it finds.
 
 use std::{
     fs,
@@ -25,7 +25,7 @@ use super::{
 
 pub(super) struct Commands {
     client: Client,
-    /// A file for each command, named by its id, with the id of its container.
+    /// Contains one file per command. The file's name is the exec ID, and its content is the container ID.
     directory: PathBuf,
     swept: Once,
 }
@@ -41,7 +41,7 @@ impl Commands {
         Self { client, directory: directory.join("commands"), swept: Once::new() }
     }
 
-    /// Ends the commands of the node's earlier workers. Only the first call does something.
+    /// Terminates commands that earlier workers left running. Only the first call has any effect.
     pub(super) fn end_abandoned(&self) {
         self.swept.call_once(|| {
             for entry in fs::read_dir(&self.directory).into_iter().flatten().flatten() {
@@ -63,7 +63,7 @@ impl Commands {
         });
         let exec = Exec::create(&self.client, container, &body).await?;
         let command = Command { file: self.directory.join(&exec.id), exec: exec.clone() };
-        // A full disk is no reason to refuse the command that is to clean it up.
+        // Ignore errors, because a full disk must not block the command that is meant to free up space.
         let _ = fs::create_dir_all(&self.directory).and_then(|()| fs::write(&command.file, &exec.container));
         let start = Request::post(format!("/exec/{}/start", exec.id));
         let start = start.json(&json!({ "Detach": false, "Tty": has_terminal, "ConsoleSize": size }));
@@ -75,7 +75,7 @@ impl Commands {
             }
         };
         if let Some(size) = wanted.terminal {
-            // Docker 20.10 knows no size at the start. A command that has exited already needs none.
+            // Docker 20.10 ignores the initial size. The resize fails harmlessly if the command has already exited.
             let _ = command.resize(size).await;
         }
         Ok(StartedCommand { input, output, control: Arc::new(command) })

@@ -1,13 +1,17 @@
-//! Compose projects. The Compose tool is the only reader of their files, and it creates a replica's containers from
-//! what it has read.
+//! Support for Compose projects. Only the Compose tool parses a project's files, and it also creates a replica's
+//! containers from the resulting model.
 //!
-//! - `tool`: finds the tool and runs it; `messages`: what may be repeated of its errors
-//! - `files`: reads a project from its files; `project`: turns the tool's answer into a definition
-//! - `origin`: the files and profiles that a project is made from
-//! - `running`: describes a project that runs; `drift`: whether its containers are what its files say
-//! - `shell`: what Compose takes from where it runs
-//! - `replica`: the project of one epoch; `start`: starts its containers in their order
-//! - `services`: what the driver needs to know of each service, and the model of some of them
+//! - `tool`: finds and runs the Compose tool
+//! - `messages`: redacts the tool's errors and warnings
+//! - `files`: reads a project from its files
+//! - `project`: converts the tool's output into a definition
+//! - `origin`: the files and profiles that a project was built from
+//! - `running`: describes a running project
+//! - `drift`: compares running containers with the project's files
+//! - `shell`: settings that Compose takes from its environment
+//! - `replica`: builds the model for one epoch
+//! - `start`: starts containers in dependency order
+//! - `services`: per-service information for the driver, and models for a subset of the services
 
 mod drift;
 mod files;

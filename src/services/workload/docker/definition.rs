@@ -1,13 +1,13 @@
-//! What the containers of a workload are made from, and how the engine is asked to make them.
+//! Definitions: the stored descriptions of a workload's containers, and the code that creates containers from them.
 //!
-//! - [`original`]: describes a running container or project, for its adoption
-//! - `clone`: what a running container's successors keep of it
-//! - `contents`: a definition, and the bytes in which the cluster stores it
-//! - `setup`: what every container of a replica gets, whatever its definition
-//! - `subnets`: the networks that have to exist before the engine chooses a subnet
-//! - `provided`: the `host` mounts and external networks that a standby has lost
-//! - `request`: the engine's request for a single container
-//! - [`create`]: creates a replica's containers, and checks what the engine has made
+//! - [`original`]: describes a running container or project for adoption
+//! - `clone`: extracts the settings that clones of a running container keep
+//! - `contents`: the content of a definition, and its encoding
+//! - `setup`: the settings that every container of a replica gets
+//! - `subnets`: the networks that must exist before the engine allocates a subnet
+//! - `provided`: finds `host` mounts and external networks that are missing on a standby
+//! - `request`: builds the engine request for a single container
+//! - [`create`]: creates a replica's containers and verifies the result
 
 mod clone;
 pub(super) mod contents;
@@ -38,16 +38,15 @@ use super::{
     obstacles::stored,
 };
 
-/// What the containers of a definition may do on a host beyond what any container may, as sentences. A definition
-/// comes from a host that may be compromised, so this reads the bytes and not what that host has said about them.
+/// Describes, in sentences, the host privileges that a definition gives its containers beyond the default. This
+/// analyzes the definition itself, because the host that produced and described it may be compromised.
 ///
-/// # Errors
-/// Why no host would run the definition.
+/// # Errors Fails with the reason if no host would run the definition.
 pub fn privileges(definition: &Definition) -> Result<Vec<String>, String> {
     stored::judge(&Contents::decode(definition)?)
 }
 
-/// The same without the settings that give a container's program no hold on its host.
+/// Like [`privileges`], but omits the settings that do not give a container's program access to the host.
 #[doc(hidden)]
 pub fn host_access(definition: &Definition) -> Result<Vec<String>, String> {
     let mut contents = Contents::decode(definition)?;
@@ -55,7 +54,7 @@ pub fn host_access(definition: &Definition) -> Result<Vec<String>, String> {
         Contents::Container(cloned) => (vec![&mut cloned.host], ["LogConfig", "Sysctls", "SecurityOpt"]),
         Contents::Project(project) => (project.services.values_mut().collect(), ["logging", "sysctls", "security_opt"]),
     };
-    // An engine sets only the kernel parameters of a container's own namespaces.
+    // An engine only sets sysctls that belong to the container's own namespaces.
     let [log, parameters, options] = keys;
     for settings in all {
         let only_restricts =
@@ -65,7 +64,7 @@ pub fn host_access(definition: &Definition) -> Result<Vec<String>, String> {
     stored::judge(&contents)
 }
 
-/// The first service of a project that has this port of its container in `ports` or `expose`.
+/// Returns the first service of a project that lists this container port in `ports` or `expose`.
 pub fn service_with_port(definition: &Definition, port: u16) -> Option<String> {
     let Ok(Contents::Project(project)) = Contents::decode(definition) else { return None };
     let has_port = |service: &Object| {
@@ -77,15 +76,15 @@ pub fn service_with_port(definition: &Definition, port: u16) -> Option<String> {
     project.services.into_iter().find(|(_, service)| has_port(service)).map(|(name, _)| name)
 }
 
-/// A project's `name` under Compose, and its `services` in Compose's canonical form. It may hold passwords.
+/// Returns a project's Compose `name` and its `services` in canonical form. The result may contain passwords.
 #[doc(hidden)]
 pub fn outline(definition: &Definition) -> Value {
     let Ok(Contents::Project(project)) = Contents::decode(definition) else { return Value::Null };
     json!({ "name": project.origin.project, "services": project.services })
 }
 
-/// The definition of a project whose `start-first` is ignored, with the services that have that key. Nothing if none
-/// has it.
+/// Removes `start-first` from a project's definition. Returns the new definition and the services that had the setting,
+/// or `None` if no service had it.
 #[doc(hidden)]
 pub fn without_start_first(definition: &Definition) -> Option<(Definition, Vec<String>)> {
     let Ok(Contents::Project(mut project)) = Contents::decode(definition) else { return None };
@@ -104,14 +103,14 @@ pub fn without_start_first(definition: &Definition) -> Option<(Definition, Vec<S
     Some((Contents::Project(project).encode()?, services))
 }
 
-/// The fixed addresses of its host at which a definition publishes ports, each with whether it is for UDP.
+/// Returns the fixed host addresses on which a definition publishes ports. The flag is `true` for UDP.
 #[doc(hidden)]
 pub fn published(definition: &Definition) -> Vec<(SocketAddr, bool)> {
     Contents::decode(definition).map(|contents| ports::published(&contents)).unwrap_or_default()
 }
 
-/// The definition of a project without the TCP ports that clash with these addresses of a host, and the numbers of
-/// those ports. Nothing if none clashes.
+/// Removes the TCP ports that conflict with the `taken` addresses from a project's definition. Returns the new
+/// definition and the removed port numbers, or `None` if there is no conflict.
 #[doc(hidden)]
 pub fn without_ports(definition: &Definition, taken: &[SocketAddr]) -> Option<(Definition, BTreeSet<u16>)> {
     let Ok(Contents::Project(mut project)) = Contents::decode(definition) else { return None };
@@ -140,11 +139,11 @@ pub fn without_ports(definition: &Definition, taken: &[SocketAddr]) -> Option<(D
     Some((Contents::Project(project).encode()?, left_out))
 }
 
-/// The fingerprints of deployed files, by the sources into which they have gone.
+/// The fingerprints of deployed files, keyed by the mount source that they were written to.
 #[doc(hidden)]
 pub type Fingerprints = BTreeMap<String, String>;
 
-/// Those of all services of a definition.
+/// Collects the fingerprints of all services in a definition.
 pub(super) fn fingerprints(definition: &Definition) -> Fingerprints {
     let mut all = Fingerprints::new();
     let Ok(Contents::Project(project)) = Contents::decode(definition) else { return all };
@@ -155,8 +154,8 @@ pub(super) fn fingerprints(definition: &Definition) -> Fingerprints {
     all
 }
 
-/// The definition of a project in which each of these services has a label with the fingerprints of its deployed files.
-/// Other files give another label, so the service is replaced and reads them.
+/// Labels each of these services with the fingerprints of its deployed files. Changing a file changes the label, so the
+/// service is replaced and picks up the new files.
 #[doc(hidden)]
 pub fn with_fingerprints(definition: &Definition, fingerprints: &BTreeMap<String, Fingerprints>) -> Option<Definition> {
     let Ok(Contents::Project(mut project)) = Contents::decode(definition) else { return None };
@@ -167,13 +166,15 @@ pub fn with_fingerprints(definition: &Definition, fingerprints: &BTreeMap<String
     Contents::Project(project).encode()
 }
 
-/// What the containers of a definition take from their host, besides mounts. One that cannot be read takes nothing.
+/// Returns the host resources that a definition uses, other than mounts. The set is empty if the definition cannot be
+/// decoded.
 #[doc(hidden)]
 pub fn host_uses(definition: &Definition) -> BTreeSet<HostUse> {
     Contents::decode(definition).map(|contents| stored::host_uses(&contents)).unwrap_or_default()
 }
 
-/// The definition with the archive of a `config` mount, and the digest that names it there. Nothing if it does not fit.
+/// Adds the archive of a `config` mount to a definition. Returns the new definition and the archive's digest, or `None`
+/// if the result is too large.
 #[doc(hidden)]
 pub fn with_files(definition: &Definition, archive: &str) -> Option<(Definition, String)> {
     let mut contents = Contents::decode(definition).ok()?;

@@ -1,5 +1,5 @@
-//! Runs the health check of a container that has just started, until it first passes. The engine waits a whole interval
-//! before its own first check, and that may be minutes.
+//! Runs the health check of a newly started container until it first passes. The engine waits a full interval before
+//! its own first check, which can take minutes.
 
 use std::{
     collections::BTreeMap,
@@ -23,24 +23,24 @@ use super::{
 };
 use crate::workload::tcp_table::listeners_of;
 
-/// The pause between two checks is a tenth of the time since the first, within these bounds.
+/// The delay between checks is a tenth of the time since the first check, clamped to these bounds.
 const PAUSE_MIN: Duration = Duration::from_millis(250);
 const PAUSE_MAX: Duration = Duration::from_secs(2);
 
-/// How long a container that exposes a port and listens on none is left alone: as long as the engine's default interval
-/// would leave it. The usual images of databases fill a new volume with a server that has only a local socket and passes
-/// their usual checks, and the check of a broker may create files that its server then cannot read.
+/// How long to postpone checks for a container that exposes a port but is not listening yet. This matches the engine's
+/// default interval. Common database images initialize a new volume with a temporary server that has only a local
+/// socket but passes their usual checks. A broker's check may also create files that its server then cannot read.
 const UNLISTENING_FOR: Duration = HEALTH_DEFAULT;
 
-/// How often a container that has passed is looked at, to see whether the engine has a verdict of its own.
+/// How often a container that has passed is polled to see whether the engine has its own result.
 const VERDICT_INTERVAL: Duration = Duration::from_secs(30);
 
-/// The id and the run of a container.
+/// A container's ID and the start time of its current run.
 type Run = (String, String);
 
 pub(super) struct EarlyChecks {
     client: Client,
-    /// The runs for which the engine has no verdict yet, and whether each has passed.
+    /// The runs that the engine has no health result for yet, and whether each has passed an early check.
     runs: Mutex<BTreeMap<Run, bool>>,
     passes: watch::Sender<()>,
 }
@@ -50,7 +50,7 @@ impl EarlyChecks {
         Arc::new(Self { client, runs: Mutex::default(), passes: watch::Sender::new(()) })
     }
 
-    /// Calls those containers healthy that have passed, and begins to check the others that await a verdict.
+    /// Marks containers that passed an early check as healthy, and starts checking the others that have no result yet.
     pub(super) fn apply(self: &Arc<Self>, containers: &mut [Container]) {
         for container in containers {
             let Some(pid) = container.pid() else { continue };
@@ -68,7 +68,7 @@ impl EarlyChecks {
         }
     }
 
-    /// Completes when a container has passed since this was called.
+    /// Completes when any container passes an early check after this call.
     pub(super) fn passed(&self) -> WakeFuture {
         let mut passes = self.passes.subscribe();
         Box::pin(async move {
@@ -95,7 +95,7 @@ impl EarlyChecks {
         lock(&self.runs).remove(&run);
     }
 
-    /// The container's `Config`, while the run goes on and the engine has no verdict.
+    /// Returns the container's `Config` if this run is still going and the engine has no health result yet.
     async fn awaiting_verdict(&self, (id, started): &Run) -> Option<Value> {
         loop {
             match self.client.get(&format!("/containers/{}/json", escaped(id))).await {
@@ -119,7 +119,7 @@ impl EarlyChecks {
     }
 }
 
-/// What the engine runs for the health check in a container's `Config`.
+/// Returns the command that the engine runs for the health check in a container's `Config`.
 fn command(config: &Value) -> Option<Vec<String>> {
     let words = |list: &[Value]| list.iter().map(|word| text(word).to_owned()).collect::<Vec<_>>();
     let (kind, rest) = items(&config["Healthcheck"]["Test"]).split_first()?;
@@ -133,7 +133,7 @@ fn command(config: &Value) -> Option<Vec<String>> {
     Some(command)
 }
 
-/// Whether other containers could connect to a TCP port in the network of a process.
+/// Returns whether the network namespace of a process has a TCP listener that other containers can reach.
 fn listens(pid: u32) -> bool {
     listeners_of(pid).iter().any(|listener| !listener.address.is_loopback())
 }

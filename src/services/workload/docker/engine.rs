@@ -1,4 +1,4 @@
-//! The node's port to the Docker or Podman of this host.
+//! Implements the node's engine port for this host's Docker or Podman.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -65,19 +65,19 @@ mod data;
 mod services;
 mod volumes;
 
-/// Where a node keeps what it knows about its engine, in the data directory.
+/// The subdirectory of the data directory that holds the node's engine state.
 const DIRECTORY: &str = "engine";
 
-/// The file with the node's mark, in that directory.
+/// The file in that directory that holds the node's mark.
 const OWNER_FILE: &str = "owner";
 
-/// How many seconds a container gets to stop that runs where it must not.
+/// The stop timeout for a container that must not be running on this host.
 const STOP_SECONDS: u32 = 2;
 
-/// The most trials that are remembered. A host prepares two or three revisions of each of its workloads.
+/// The maximum number of cached dry runs. A host prepares two or three revisions of each of its workloads.
 const TRIALS_MAX: usize = 1_024;
 
-/// Docker or Podman, on the socket that the host's configuration names.
+/// The Docker or Podman engine on the configured socket.
 #[derive(Clone)]
 pub struct SystemEngine(Arc<Shared>);
 
@@ -91,20 +91,20 @@ struct Shared {
     notes: NoteFiles,
     outputs: Outputs,
     commands: Commands,
-    /// The last answer. Asking takes the engine longer than creating a container.
+    /// The cached engine info. Fetching it takes longer than creating a container.
     info: Mutex<Option<EngineInfo>>,
-    /// The digests of the plans whose trial has passed.
+    /// The digests of the plans whose dry run (trial) passed.
     passed: Mutex<BTreeSet<[u8; 32]>>,
-    /// Held while containers of a trial exist, since all trials of a workload have one name.
+    /// Held while dry-run containers exist, because all dry runs of a workload use the same name.
     trial: tokio::sync::Mutex<()>,
     claims: StoredClaims,
-    /// Whether the claims are those of a snapshot in this run of the node. It is locked while holders change.
+    /// Whether the claims came from a snapshot since the node started. Held while holder containers are changed.
     has_claims: tokio::sync::Mutex<bool>,
-    /// The directory of a gate with which a trial shows, long before a failover, whether its containers can be fenced.
+    /// The gate directory for dry runs, which show long before a failover whether the containers can be fenced.
     trial_gate: String,
-    /// Where the relative bind mounts of projects are kept.
+    /// The directory for the relative bind mounts of projects.
     mounts: PathBuf,
-    /// Where projects are written for those who leave.
+    /// The directory that projects are exported to, so that they can run without Postroad.
     exports: PathBuf,
 }
 
@@ -114,8 +114,8 @@ impl fmt::Debug for SystemEngine {
     }
 }
 
-/// The node's mark on what it creates. It is random, so that a node that joins again does not take the containers of
-/// its earlier life for its own.
+/// Reads or creates the node's mark, which labels everything that it creates. The mark is random, so that a node that
+/// rejoins does not claim containers from its previous membership.
 fn owner(directory: &Path) -> io::Result<String> {
     let path = directory.join(OWNER_FILE);
     match fs::read_to_string(&path) {
@@ -137,10 +137,10 @@ fn owner(directory: &Path) -> io::Result<String> {
 }
 
 impl SystemEngine {
-    /// The engine of the node with this data directory. It need not run yet, and nothing is sent to it here.
+    /// Sets up the engine port for the node with this data directory. It sends no requests, so the engine does not have
+    /// to be running yet.
     ///
-    /// # Errors
-    /// When the node's files about its engine cannot be made or read.
+    /// # Errors Fails if the node's engine state files cannot be created or read.
     pub fn open(data: &Path, socket: PathBuf, config: &Workload) -> Result<Self, Failure> {
         let directory = data.join(DIRECTORY);
         let positions = directory.join("output");
@@ -192,7 +192,7 @@ impl Shared {
         Ok(info)
     }
 
-    /// The engine's names for a plan's images, and what the engine is.
+    /// Ensures that a plan's images are present, and returns their engine names along with the engine info.
     async fn ingredients(
         &self,
         plan: &ContainerPlan,
@@ -203,7 +203,7 @@ impl Shared {
         Ok((images, self.known_info().await?))
     }
 
-    /// The engine's last answer, if it has given one.
+    /// Returns the cached engine info, or fetches it if there is none.
     async fn known_info(&self) -> Result<EngineInfo, EngineError> {
         let known = lock(&self.info).clone();
         match known {
@@ -232,11 +232,11 @@ impl Shared {
     }
 
     async fn prepare(&self, plan: &ContainerPlan, peers: Option<&dyn ImagePeers>) -> Result<(), EngineError> {
-        // Before a pull, during which this host may become the owner.
+        // Check the ports before pulling, because this host may become the owner during the pull.
         let has_ports = ports::check(plan).await;
         let ingredients = self.ingredients(plan, peers).await?;
         has_ports?;
-        // A trial that has passed says nothing about a host that has lost a mount or a network since.
+        // A dry run that passed is no longer valid if the host has since lost a mount or a network.
         let missing = provided::find_missing(&self.client, plan).await?;
         let described = json!([plan.workload, plan.program, ingredients.1.version, missing]).to_string();
         let definition = plan.definition.as_ref().map_or(&[][..], |definition| &definition.0);
@@ -247,7 +247,7 @@ impl Shared {
         let _alone = self.trial.lock().await;
         let trial = ReplicaId { workload: plan.workload.clone(), epoch: TRIAL };
         self.remove(&trial).await?;
-        // A container that never starts makes no cgroup, but the engine refuses a parent of the wrong form.
+        // A container that never starts creates no cgroup, but the engine still validates the parent's format.
         let cgroup_parent = match ingredients.1.cgroup_driver {
             CgroupDriver::Cgroupfs => "/postroad/trial".to_owned(),
             CgroupDriver::Systemd => "postroad-trial.slice".to_owned(),
@@ -255,7 +255,7 @@ impl Shared {
         let gate = Gate { directory: self.trial_gate.clone(), cgroup_parent, cgroup: String::new() };
         let plan = data::for_trial(plan);
         let created = create(&self.client, &self.tool, &self.setup(&plan, TRIAL, Some(&gate), &ingredients)).await;
-        // What a silent engine has left goes with the next trial or clean-up.
+        // If the engine is unresponsive, leave the containers for the next dry run or cleanup.
         if !created.as_ref().is_err_and(EngineError::is_transient) {
             self.remove(&trial).await?;
         }
@@ -288,7 +288,7 @@ impl Shared {
 
     async fn remove(&self, replica: &ReplicaId) -> Result<(), EngineError> {
         for id in inspect::of_replica(&self.client, &self.names, CONTAINERS, replica).await? {
-            // Never with `v=1`, which can delete an anonymous volume that the container has inherited.
+            // Never pass `v=1`, which can delete an anonymous volume that the container inherited.
             self.delete(format!("/containers/{}?force=1", escaped(&id))).await?;
             self.outputs.forget(&id);
         }
@@ -297,7 +297,7 @@ impl Shared {
         }
         for id in inspect::of_replica(&self.client, &self.names, NETWORKS, replica).await? {
             match self.delete(format!("/networks/{}", escaped(&id))).await {
-                // The operator may have put a container of their own into a project's network.
+                // The operator may have attached their own container to the project's network.
                 Err(error) if replica.is_lasting() && !error.is_transient() => {}
                 removed => removed?,
             }
@@ -313,7 +313,7 @@ impl Shared {
         if answer.status == StatusCode::NOT_FOUND {
             return Ok(());
         }
-        // Another call of this node may be removing it.
+        // Another call from this node may already be removing it.
         let kind = answer.message().contains("in progress").then_some(EngineErrorKind::Unanswered);
         answer.success().map(drop).map_err(|error| EngineError { kind: kind.unwrap_or(error.kind), ..error })
     }
@@ -422,7 +422,7 @@ impl Engine for SystemEngine {
             if replica.epoch != TRIAL {
                 return shared.remove(&replica).await;
             }
-            // A trial that is under way removes its own containers.
+            // A dry run that is in progress removes its own containers.
             let Ok(_alone) = shared.trial.try_lock() else { return Ok(()) };
             shared.remove(&replica).await
         })
@@ -434,7 +434,7 @@ impl Engine for SystemEngine {
         let body = json!({ "RestartPolicy": { "Name": name, "MaximumRetryCount": retries } });
         self.with(|shared| async move {
             match shared.act(&container, "update", &body).await {
-                // Podman 4 has no such call, and says so as it would of a missing container.
+                // Podman 4 does not have this endpoint, and returns the same error as for a missing container.
                 Err(error) if error.kind == EngineErrorKind::Missing => {
                     shared.client.get(&format!("/containers/{}/json", escaped(&container))).await?;
                     Err(EngineError::refused(
@@ -458,7 +458,7 @@ impl Engine for SystemEngine {
 
     fn exec(&self, container: String, command: Vec<String>, timeout: Duration) -> EngineFuture<ExecOutput> {
         self.with(|shared| async move {
-            // In a task of its own, so that the command is killed at its timeout also if the caller has left.
+            // Spawn a task, so that the command is killed at its timeout even if the caller is canceled.
             let running = tokio::spawn(async move { exec::run(&shared.client, &container, command, timeout).await });
             running.await.unwrap_or_else(|lost| Err(EngineError::unavailable(format!("the command was lost: {lost}"))))
         })

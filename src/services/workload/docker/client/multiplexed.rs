@@ -1,17 +1,17 @@
-//! What a container or a command writes, as the engine sends it.
+//! Parses the multiplexed stream in which the engine sends the output of a container or a command.
 //!
-//! Each message has a header of eight bytes: its stream, three zeros, and its length. A container with a terminal has no
-//! headers. Its log is lines that begin with their time, so the first byte tells the two apart.
+//! Each message has an eight-byte header: the stream number, three zero bytes, and the length. A container with a
+//! terminal sends no headers. Its log lines start with a timestamp, so the first byte distinguishes the two formats.
 
 use bytes::{Buf as _, Bytes, BytesMut};
 
 const HEADER_BYTES: usize = 8;
 
-/// The streams 0 to 2 are the standard ones. On stream 3 the engine reports its own errors.
+/// Streams 0 to 2 are the standard streams. The engine reports its own errors on stream 3.
 const STDERR: u8 = 2;
 const LAST_STREAM: u8 = 3;
 
-/// The longest message. The engines write at most 32 KiB at once.
+/// The maximum message size. The engines write at most 32 KiB at a time.
 pub(super) const MESSAGE_BYTES_MAX: usize = 1 << 20;
 
 #[derive(Debug, PartialEq, Eq)]
@@ -20,7 +20,8 @@ pub(crate) struct Message {
     pub(crate) bytes: Bytes,
 }
 
-/// Takes the first message out of `received`, if it is whole. At the end of the stream, a terminal's line needs no newline.
+/// Removes and returns the first message in `received` if it is complete. At the end of the stream, a terminal's last
+/// line does not need a newline.
 pub(crate) fn take(received: &mut BytesMut, has_ended: bool) -> Result<Option<Message>, &'static str> {
     let Some(&stream) = received.first() else { return Ok(None) };
     if stream > LAST_STREAM {
@@ -44,7 +45,7 @@ pub(crate) fn take(received: &mut BytesMut, has_ended: bool) -> Result<Option<Me
 mod tests {
     use super::*;
 
-    /// The messages of a stream that arrives in parts of `step` bytes.
+    /// Parses a stream that arrives in chunks of `step` bytes.
     fn read(stream: &[u8], step: usize) -> Result<Vec<(bool, String)>, &'static str> {
         let mut received = BytesMut::new();
         let mut messages = Vec::new();

@@ -1,4 +1,4 @@
-//! An answer that the engine sends bit by bit.
+//! Reads a streaming response from the engine as chunks, output messages or lines of JSON.
 
 use std::time::Duration;
 
@@ -10,7 +10,7 @@ use serde_json::Value;
 
 use super::{Client, Message, multiplexed};
 
-/// The longest line of JSON. An event with all labels of its container takes a few KiB.
+/// The maximum length of a JSON line. An event that includes all of its container's labels is a few KiB.
 const LINE_BYTES_MAX: usize = 1 << 20;
 
 #[derive(Debug)]
@@ -18,7 +18,7 @@ pub struct Stream {
     client: Client,
     body: Incoming,
     pause_max: Duration,
-    /// What has come after the last line or message.
+    /// Bytes that were received after the last complete line or message.
     rest: BytesMut,
 }
 
@@ -27,16 +27,15 @@ impl Stream {
         Self { client, body, pause_max, rest: BytesMut::new() }
     }
 
-    /// Lets the engine be silent for any time from now on.
+    /// Disables the idle timeout.
     #[must_use]
     pub fn patient(self) -> Self {
         Self { pause_max: Duration::MAX, ..self }
     }
 
-    /// The next bytes; nothing at the end.
+    /// Returns the next chunk, or `None` at the end of the stream.
     ///
-    /// # Errors
-    /// When the connection breaks, or nothing comes in time.
+    /// # Errors Fails if the connection breaks or the idle timeout expires.
     pub async fn chunk(&mut self) -> Result<Option<Bytes>, EngineError> {
         let client = &self.client;
         let body = &mut self.body;
@@ -51,7 +50,8 @@ impl Stream {
         client.within(self.pause_max, next).await
     }
 
-    /// The next messages of a container's or a command's output, as many as have come; none at the end.
+    /// Returns all output messages that have arrived, waiting for at least one. The list is empty at the end of the
+    /// stream.
     pub(crate) async fn messages(&mut self) -> Result<Vec<Message>, EngineError> {
         let mut messages = Vec::new();
         loop {
@@ -69,10 +69,9 @@ impl Stream {
         }
     }
 
-    /// The next line of JSON; nothing at the end.
+    /// Returns the next line of JSON, or `None` at the end of the stream.
     ///
-    /// # Errors
-    /// As [`Self::chunk`], and when a line is too long or no JSON.
+    /// # Errors Fails like [`Self::chunk`], and also if a line is too long or is not JSON.
     pub async fn line(&mut self) -> Result<Option<Value>, EngineError> {
         loop {
             let line = match self.rest.iter().position(|byte| *byte == b'\n') {

@@ -1,4 +1,4 @@
-//! The client against scripted engines, on sockets of the test's own.
+//! Tests the client against mock engines on temporary sockets.
 
 use serde_json::json;
 use tempfile::TempDir;
@@ -9,7 +9,7 @@ use tokio::{
 
 use super::*;
 
-/// An engine that answers each request line, such as `GET /version`, with a status and a body.
+/// Starts a mock engine that maps each request line, such as `GET /version`, to a status and a body.
 fn scripted(answer: impl Fn(&str) -> (u16, String) + Send + 'static) -> (TempDir, Client) {
     let directory = tempfile::tempdir().unwrap();
     let socket = directory.path().join("engine.sock");

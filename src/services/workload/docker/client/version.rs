@@ -1,4 +1,4 @@
-//! Which version of the engine's API is spoken.
+//! Negotiates the version of the engine API.
 
 use std::fmt;
 
@@ -10,14 +10,14 @@ pub(super) struct ApiVersion {
     pub(super) minor: usize,
 }
 
-/// That of Docker 20.10, and of Podman 4.
+/// The API version of Docker 20.10 and Podman 4.
 const OLDEST: ApiVersion = ApiVersion { major: 1, minor: 41 };
 
-/// That of Docker 28. A newer engine is asked to answer as that release did, for as long as it can.
+/// The API version of Docker 28. Newer engines are asked to use this version for as long as they support it.
 const NEWEST: ApiVersion = ApiVersion { major: 1, minor: 51 };
 
 impl ApiVersion {
-    /// From the engine's answer to `/version`.
+    /// Selects a version based on the engine's `/version` response.
     pub(super) fn choose(about: &Value) -> Result<Self, String> {
         let parse = |key: &str| {
             let (major, minor) = about[key].as_str()?.split_once('.')?;

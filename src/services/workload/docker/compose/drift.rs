@@ -1,5 +1,5 @@
-//! The keys in which a running container differs from its service. Compose's hash alone cannot tell: it names no key,
-//! and it changes between versions of the tool.
+//! Finds the keys in which a running container differs from its service definition. Compose's config hash is not
+//! enough, because it does not identify the keys and it changes between Compose versions.
 
 use std::collections::BTreeSet;
 
@@ -11,10 +11,10 @@ use crate::workload::docker::{
     inspect::{items, text},
 };
 
-/// What Podman gives every container.
+/// The environment variables that Podman adds to every container.
 const ENGINES_VARIABLES: [&str; 5] = ["container", "home", "hostname", "path", "term"];
 
-/// The keys that differ, such as `environment.TOKEN`. `image` is the `Config` of the container's image.
+/// Returns the keys that differ, such as `environment.TOKEN`. `image` is the `Config` of the container's image.
 pub(super) fn keys(model: &Value, name: &str, container: &Value, image: &Value) -> Vec<String> {
     let service = &model["services"][name];
     let config = &container["Config"];
@@ -47,7 +47,7 @@ pub(super) fn keys(model: &Value, name: &str, container: &Value, image: &Value) 
     let capabilities = |list: &Value| -> BTreeSet<String> {
         items(list).iter().map(|name| text(name).to_uppercase().trim_start_matches("CAP_").to_owned()).collect_set()
     };
-    // Compose gives the engine the id of that service's container.
+    // Compose replaces the service name with the ID of that service's container.
     let shares_pids = text(&service["pid"]).starts_with("service:") && text(&host["PidMode"]).starts_with("container:");
     let compared = [
         ("image", has_image || used.starts_with("sha256:")),
@@ -79,7 +79,7 @@ fn environment(service: &Value, config: &Value, image: &Value) -> Vec<String> {
     wanted.extend(members(&service["environment"]).map(|(name, value)| (name.clone(), value.as_str().map(Into::into))));
     let differs = |name: &&String| {
         let lower = name.to_lowercase();
-        // The `docker` command adds the proxies of its own configuration.
+        // The `docker` command adds proxy variables from its own configuration.
         let is_added =
             !wanted.contains_key(*name) && (lower.ends_with("_proxy") || ENGINES_VARIABLES.contains(&&*lower));
         !is_added && wanted.get(*name).and_then(Option::as_ref) != actual.get(*name).and_then(Option::as_ref)

@@ -1,4 +1,4 @@
-//! Has the Compose tool read a project's files.
+//! Reads a project from its Compose files by running the Compose tool.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -22,21 +22,23 @@ use crate::workload::docker::{
     obstacles::{COMPOSE_INVALID, COMPOSE_MISSING, COMPOSE_WARNING, Findings as _, lines::Lines},
 };
 
-/// Where a project is defined.
+/// The files and settings that define a project.
 pub(super) struct Source<'a> {
     pub(super) tool: &'a Tool,
     pub(super) files: Vec<PathBuf>,
-    /// The name and the directory of a project that runs. Its shell is gone, so its files see no variable of ours.
+    /// The name and directory of a running project. The environment that it was started in is unknown, so its files are
+    /// read without this process's variables.
     pub(super) running: Option<(&'a str, PathBuf)>,
     pub(super) env_files: Vec<PathBuf>,
 }
 
 impl Tool {
-    /// Describes the project of these files, as `docker compose` would read them in this process's shell, and names the
-    /// services whose images it builds. No engine is asked. A missing tool and a wrong file are obstacles.
+    /// Describes the project in these files, as `docker compose` would read them in this process's environment. Also
+    /// returns the services whose images are built. The engine is not contacted. A missing tool or an invalid file is
+    /// reported as an obstacle.
     ///
-    /// `before` is what the workload was made from, or the default for a new one. Its profiles stay on, unless the
-    /// shell names others.
+    /// `before` is the workload's current origin, or the default for a new workload. Its profiles stay enabled unless
+    /// the environment specifies other profiles.
     #[doc(hidden)]
     pub async fn read_project(&self, files: &[PathBuf], before: &Origin) -> (Description, BTreeSet<String>) {
         let source = Source { tool: self, files: files.to_vec(), running: None, env_files: Vec::new() };
@@ -62,8 +64,8 @@ impl Tool {
         (found, built)
     }
 
-    /// The hashes of a model whose `env_file`s are resolved. Compose 2 hashes that when it creates a container, but the
-    /// unresolved one when it is asked.
+    /// Returns the config hashes of a model whose `env_file`s are resolved. Compose 2 hashes the resolved model when it
+    /// creates a container, but `config --hash` uses the unresolved model.
     pub(super) async fn resolved_hashes(&self, options: &[&str], model: &Value) -> Option<BTreeMap<String, String>> {
         let asking = ["--project-directory=/", "--env-file=/dev/null", "--file=-", "config", "--hash", "*"];
         let words: Vec<OsString> = options.iter().chain(&asking).map(OsString::from).collect();
@@ -78,7 +80,7 @@ fn read_hashes(output: &[u8]) -> BTreeMap<String, String> {
 }
 
 impl Source<'_> {
-    /// The project in Compose's canonical form. `options` go before the tool's command.
+    /// Returns the project in Compose's canonical form. `options` are passed before the subcommand.
     pub(super) async fn model(&self, found: &mut Description, options: &[&str]) -> Option<Value> {
         let read = self.canonical(self.words(&self.files, options), "").await;
         let (model, warnings) = read.map_err(|error| self.refuse(found, error)).ok()?;
@@ -93,18 +95,18 @@ impl Source<'_> {
         Some(model)
     }
 
-    /// The project with the services that stay on from an earlier version, and what it is made from now.
+    /// Returns the model, including the services that stay enabled from an earlier version, along with the new origin.
     async fn model_after(&self, found: &mut Description, before: &Origin) -> Option<(Value, Origin)> {
         let mut model = self.model(found, &[]).await?;
         let mut origin = if env::var_os(PROFILES).is_some() { Origin::default() } else { before.clone() };
         if members(&model["services"]).any(|(_, service)| !service["profiles"].is_null()) {
-            // The tool also takes this variable from the project's .env file.
+            // Ask the tool, because it also reads this variable from the project's .env file.
             let asked = self.values(&[PROFILES]).await.map_err(|error| self.refuse(found, error)).ok()?;
             let profiles = text(&asked[PROFILES]).split(',').map(str::trim).filter(|profile| !profile.is_empty());
             origin.profiles.extend(profiles.map(str::to_owned));
         }
         origin.services.retain(|service| model["services"].get(service).is_none());
-        // A service of a profile that is off may be unreadable, so all are read only if they have to be.
+        // A service in a disabled profile may be invalid, so enable all profiles only if necessary.
         let options: Vec<String> = if origin.services.is_empty() {
             origin.profiles.iter().map(|profile| format!("--profile={profile}")).collect()
         } else {
@@ -122,13 +124,13 @@ impl Source<'_> {
         Some((model, Origin { files: origin::names(&self.files), ..origin }))
     }
 
-    /// The definition of a model, with the values of its secrets and configs.
+    /// Converts a model into a definition that includes the values of its secrets and configs.
     pub(super) async fn project(&self, found: &mut Description, model: &Value, lines: &Lines) -> Option<Project> {
         let variables = self.variables(model).await.map_err(|error| self.refuse(found, error)).ok()?;
         Some(project::read(found, model, lines, &variables))
     }
 
-    /// The hash that Compose would give each service's containers as a label.
+    /// Returns the config hash that Compose would put in a label on each service's containers.
     pub(super) async fn hashes(&self, options: &[&str]) -> Result<BTreeMap<String, String>, ToolError> {
         let mut words = self.words(&self.files, options);
         words.extend(["config", "--hash", "*"].map(OsString::from));
@@ -136,14 +138,15 @@ impl Source<'_> {
         Ok(read_hashes(&said.output))
     }
 
-    /// The variables from which secrets and configs take their values.
+    /// Resolves the environment variables that supply the values of secrets and configs.
     async fn variables(&self, model: &Value) -> Result<Value, ToolError> {
         let sources = members(&model["secrets"]).chain(members(&model["configs"]));
         let names: Vec<&str> = sources.filter_map(|(_, source)| source["environment"].as_str()).collect();
         self.values(&names).await
     }
 
-    /// The values of variables. A model does not have them, so the tool is given a service that asks for them.
+    /// Resolves environment variables. A model does not contain their values, so the tool is given a dummy service that
+    /// references them.
     async fn values(&self, names: &[&str]) -> Result<Value, ToolError> {
         let wanted: Object = names.iter().map(|name| ((*name).to_owned(), Value::Null)).collect();
         if wanted.is_empty() {
@@ -162,7 +165,7 @@ impl Source<'_> {
     async fn canonical(&self, mut words: Vec<OsString>, input: &str) -> Result<(Value, Vec<String>), ToolError> {
         words.extend(["config", "--format", "json"].map(OsString::from));
         let said = self.tool.read(&words, input, self.running.is_none()).await?;
-        // The tool doubles every dollar sign, so that it could read its own output.
+        // The tool escapes each `$` as `$$`, so that its output is valid input.
         let literal = String::from_utf8_lossy(&said.output).replace("$$", "$");
         let model = serde_json::from_str(&literal).ok().filter(Value::is_object);
         Ok((model.ok_or_else(|| ToolError::Failed("its answer is not JSON".to_owned()))?, said.warnings))

@@ -1,10 +1,10 @@
-//! What may be repeated of the Compose tool's messages. They quote the values that the tool could not read, and those
-//! may be passwords.
+//! Extracts and redacts the Compose tool's errors and warnings. They quote the values that the tool could not parse,
+//! which may be passwords.
 
 use postroad_cluster::printable::cleaned;
 use postroad_core::collect::StableSort;
 
-/// The words after which a quotation is a name.
+/// Quoted text that follows one of these words is a name, and is safe to show.
 const BEFORE_NAMES: [&str; 13] = [
     "The",
     "attribute",
@@ -21,25 +21,27 @@ const BEFORE_NAMES: [&str; 13] = [
     "volume",
 ];
 
-/// The first words of the lines that report progress.
+/// The prefixes of progress lines.
 const PROGRESS: [&str; 4] = ["Container ", "Image ", "Network ", "Volume "];
 
 const MESSAGE_CHARS_MAX: usize = 400;
 
-/// The tool's error, from its standard error. A value that it could not interpolate follows on a line of its own.
+/// Extracts the error from the tool's standard error. Only the first line is used, because a value that failed
+/// interpolation follows on its own line.
 pub(super) fn error(errors: &str) -> Option<String> {
     let is_error = |line: &&str| {
         !line.is_empty() && !line.starts_with("time=") && !PROGRESS.iter().any(|start| line.starts_with(start))
     };
     let mut lines = errors.lines().map(str::trim).filter(is_error);
     let first = lines.next()?;
-    // A line with a colon at its end only introduces a list of errors.
+    // A line that ends in a colon only introduces a list of errors.
     let whole =
         if first.ends_with(':') { format!("{first} {}", lines.next().unwrap_or_default()) } else { first.into() };
     Some(without_values(whole.trim_end_matches('.')))
 }
 
-/// The warnings in its standard error, such as that a variable is not set. Some come several times and in any order.
+/// Extracts warnings, such as unset variables, from the tool's standard error. They are sorted and deduplicated,
+/// because the tool repeats some and prints them in any order.
 pub(super) fn warnings(errors: &str) -> Vec<String> {
     let warning = |line: &str| {
         let (_, quoted) = line.split_once("level=warning msg=")?;
@@ -52,7 +54,7 @@ pub(super) fn warnings(errors: &str) -> Vec<String> {
     warnings
 }
 
-/// A message up to its first quotation that is no name.
+/// Truncates a message at the first quoted string that is not a name.
 fn without_values(message: &str) -> String {
     let mut at = 0;
     while let Some(found) = message[at..].find(['"', '\'', '`']) {

@@ -1,4 +1,4 @@
-//! What a project is made from, and which of its services are therefore on in a later version.
+//! Tracks a project's origin (its files and profiles), which determines the services that stay enabled in an update.
 
 use std::{collections::BTreeSet, path::PathBuf};
 
@@ -11,7 +11,7 @@ use crate::workload::docker::{
     inspect::{items, text},
 };
 
-/// The variable in which the Compose tool finds the profiles that are on.
+/// The environment variable from which the Compose tool reads the enabled profiles.
 pub(super) const PROFILES: &str = "COMPOSE_PROFILES";
 
 pub(super) fn names(files: &[PathBuf]) -> Vec<String> {
@@ -22,9 +22,11 @@ fn profiles(service: &Value) -> impl Iterator<Item = &str> {
     items(&service["profiles"]).iter().map(text)
 }
 
-/// The origin of a project that runs. `whole` has the services that its files offer, and `kept` those that are adopted.
-/// No label says which profiles were on. One counts as on only if all of its services run, so that no update starts a
-/// tool that shares its profile with a service.
+/// Infers the origin of a running project. `whole` contains all services in its files, and `kept` contains the adopted
+/// services.
+///
+/// No label records which profiles were enabled. A profile counts as enabled only if all of its services are running,
+/// so that an update does not start a utility that merely shares a profile with a running service.
 pub(super) fn of_running(files: &[PathBuf], whole: &Value, kept: &Value) -> Origin {
     let left_out = members(&whole["services"]).filter(|(name, _)| kept["services"].get(name.as_str()).is_none());
     let off: BTreeSet<&str> = left_out.flat_map(|(_, service)| profiles(service)).collect_set();
@@ -39,8 +41,8 @@ pub(super) fn of_running(files: &[PathBuf], whole: &Value, kept: &Value) -> Orig
     origin
 }
 
-/// Gives the networks that Compose has named after the project the names that they had at first. Otherwise an update
-/// from another directory would put every service into a new network.
+/// Restores the original names of networks that Compose names after the project. Otherwise, an update from a different
+/// directory would move every service to a new network.
 pub(super) fn keep_network_names(project: &mut Project, now: &str) {
     for (key, name) in &mut project.network_names {
         if *name == format!("{now}_{key}")
@@ -53,8 +55,8 @@ pub(super) fn keep_network_names(project: &mut Project, now: &str) {
     }
 }
 
-/// Leaves in a model the services that are on, and those that they need. The origin forgets the services that are gone,
-/// or on by a profile.
+/// Reduces a model to the enabled services and their dependencies. Also drops services from `origin` that no longer
+/// exist or that a profile already enables.
 pub(super) fn select(model: &mut Value, origin: &mut Origin) {
     let services = &model["services"];
     let is_on = |service: &Value| {

@@ -1,4 +1,5 @@
-//! Turns a project in Compose's canonical form into a definition that needs no file of the host that it came from.
+//! Converts a project from Compose's canonical form into a self-contained definition, which needs no files from the
+//! original host.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -30,13 +31,13 @@ use crate::workload::docker::{
     },
 };
 
-/// The condition of `depends_on` that waits for a service to exit.
+/// The `depends_on` condition that waits for a service to exit.
 pub(super) const COMPLETED: &str = "service_completed_successfully";
 
-/// The mode that Compose gives a secret or a config that comes from no file.
+/// The mode that Compose gives a secret or config that does not come from a file.
 const MODE_DEFAULT: u32 = 0o444;
 
-/// `variables` has the values that secrets and configs take from the environment.
+/// Converts a model into a project. `variables` holds the environment values that its secrets and configs use.
 pub(super) fn read(found: &mut Description, model: &Value, lines: &Lines, variables: &Value) -> Project {
     let mut project = Project::default();
     keys::judge(found, model);
@@ -51,14 +52,15 @@ pub(super) fn read(found: &mut Description, model: &Value, lines: &Lines, variab
         service::judge(found, lines, name, settings);
         described::of_service(found, model, name);
         found.mounted.scaled.extend((scale(service) > 1).then(|| name.clone()));
-        // Compose names the image that it builds in this way, and no registry is meant by that name.
+        // A service without `image` gets a local name for its built image, which must not be pulled from a registry.
         let pulls = if service["image"].is_null() { Some(false) } else { service::pulls(settings) };
         found.pulls.extend(pulls.map(|pulls| (name.clone(), pulls)));
         let reference =
             service["image"].as_str().map_or_else(|| format!("{}-{name}", text(&model["name"])), Into::into);
         found.images.insert(name.clone(), UsedImage { reference, id: None });
         let mut stored = kept(settings, is_one_off(model, name));
-        // Compose keeps an optional dependency on a service whose profile is off, and refuses it without that service.
+        // Compose keeps an optional dependency on a service in a disabled profile, but rejects it once that service is
+        // absent.
         if let Some(Value::Object(needs)) = stored.get_mut("depends_on") {
             needs.retain(|other, _| model["services"].get(other).is_some());
         }
@@ -101,10 +103,10 @@ pub(super) fn read(found: &mut Description, model: &Value, lines: &Lines, variab
     project
 }
 
-/// How many seconds a stop may take in which each service waits for those that depend on it.
+/// Returns the worst-case shutdown time in seconds, given that each service waits for its dependents to stop.
 fn longest_stop(model: &Value) -> u64 {
     let mut chains: BTreeMap<&str, u64> = BTreeMap::new();
-    // Compose refuses a circle, so no chain has more services than the project.
+    // Compose rejects cycles, so a chain is at most as long as the number of services.
     for _ in members(&model["services"]).take(SERVICES_MAX) {
         for (name, service) in members(&model["services"]) {
             let own = service["stop_grace_period"].as_str().map_or(STOP_SECONDS_DEFAULT, service::seconds);
@@ -115,7 +117,8 @@ fn longest_stop(model: &Value) -> u64 {
     chains.into_values().max().unwrap_or(0)
 }
 
-/// A service's restart policy, as `docker update --restart` names it. As in Compose, the one under `deploy` comes first.
+/// Returns a service's restart policy in the syntax of `docker update --restart`. As in Compose, the policy under
+/// `deploy` takes precedence.
 fn restart_policy(service: &Object) -> Option<String> {
     let policy = &member(service, "deploy")["restart_policy"];
     let (name, attempts) = match (text(&policy["condition"]), text(member(service, "restart"))) {
@@ -131,25 +134,25 @@ fn restart_policy(service: &Object) -> Option<String> {
     })
 }
 
-/// How many containers a service has.
+/// Returns the number of containers in a service.
 pub(super) fn scale(service: &Value) -> usize {
     service["scale"].as_u64().or_else(|| service["deploy"]["replicas"].as_u64()).unwrap_or(1) as usize
 }
 
-/// Whether a service is meant to exit: another one waits for that, or its label says so.
+/// Returns whether a service is expected to exit, because it is labeled that way or another service waits for its exit.
 pub(super) fn is_one_off(model: &Value, name: &str) -> bool {
     model["services"][name]["labels"][ONE_OFF] == "true"
         || members(&model["services"]).any(|(_, other)| other["depends_on"][name]["condition"] == COMPLETED)
 }
 
-/// Labels the services in `finished`, which had exited successfully at the adoption, as one-off. First it removes from
-/// that set the services for which the project's files say otherwise.
+/// Labels the services in `finished`, which had exited successfully at adoption, as one-off. Services whose settings
+/// contradict this, or that are already classified, are first removed from the set.
 pub(super) fn keep_finished(model: &mut Value, finished: &mut BTreeSet<String>) {
     finished.retain(|name| {
         let Some(service) = model["services"][name].as_object() else { return false };
         let is_left_alone =
             restart_policy(service).is_none_or(|policy| policy == "no" || policy.starts_with("on-failure"));
-        // A server that somebody has stopped exits with 0 too.
+        // A server that was stopped manually also exits with 0.
         let is_server = is_set(member(service, "ports"))
             || members(&model["services"])
                 .any(|(_, other)| other["depends_on"][name]["condition"] == "service_healthy");
@@ -170,7 +173,7 @@ fn kept(service: &Object, is_one_off: bool) -> Object {
             deploy.insert("update_config".to_owned(), json!({ "order": START_FIRST }));
         }
     }
-    // The record of the workload has the other mounts.
+    // All other mounts are stored in the workload's record.
     if let Some(Value::Array(volumes)) = kept.get_mut("volumes") {
         volumes.retain(|volume| volume["type"] == "tmpfs");
     }
@@ -178,14 +181,15 @@ fn kept(service: &Object, is_one_off: bool) -> Object {
     let labels = object_at(&mut kept, "labels");
     labels.remove(RESTART);
     labels.extend(restart_policy(service).map(|policy| (RESTART.to_owned(), json!(policy))));
-    // Compose would look these up again in the environment of each host.
+    // Compose would resolve variables without a value from each host's environment.
     object_at(&mut kept, "environment").retain(|_, value| !value.is_null());
     object_at(&mut kept, "labels").insert(ONE_OFF.to_owned(), json!(is_one_off.to_string()));
     if let Some(Value::Object(networks)) = kept.get_mut("networks") {
         for key in networks.keys().cloned().collect::<Vec<_>>() {
             let endpoint = object_at(networks, &key);
             endpoint.remove("mac_address");
-            // Its neighbors know it by this name, also while another container has that.
+            // Other containers must be able to reach the service by this name, even while another container holds the
+            // name.
             if let Some(name) = service.get("container_name") {
                 list_at(endpoint, "aliases").push(name.clone());
             }
@@ -194,7 +198,8 @@ fn kept(service: &Object, is_one_off: bool) -> Object {
     kept
 }
 
-/// A secret or a config, without its place. A file keeps its owner and mode, as it does when Compose mounts it.
+/// Reads a secret or config. The caller sets the service and target. A file keeps its owner and mode, as it does when
+/// Compose mounts it.
 fn file(used: &Value, source: &Value, variables: &Value) -> Result<ProjectFile, String> {
     let (content, user, group, mode) = if let Some(path) = source["file"].as_str() {
         let unreadable = |error| format!("could not read {path}: {error}");
@@ -228,8 +233,8 @@ fn file(used: &Value, source: &Value, variables: &Value) -> Result<ProjectFile, 
     })
 }
 
-/// Each replica gets its own plain networks. A host can have only one network with a fixed name, subnet or interface,
-/// so its replicas share such a network with the original and with each other.
+/// Adds a network to the project. Each replica gets its own copy of a plain network. A network with a fixed name,
+/// subnet or interface can exist only once per host, so replicas share it with the original and with each other.
 fn add_network(found: &mut Description, project: &mut Project, model: &Value, key: &str) {
     let network = &model["networks"][key];
     let name = text(&network["name"]);

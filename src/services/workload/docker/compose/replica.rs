@@ -1,4 +1,4 @@
-//! The Compose project of one epoch, and the files that its containers mount.
+//! Builds the Compose model for one epoch of a replica, and writes the files that its containers mount.
 
 use std::{
     fs::{self, DirBuilder, Permissions},
@@ -25,11 +25,12 @@ use crate::workload::docker::{
     names::{GATE_MOUNT, TRIAL},
 };
 
-/// The directory of the gate that holds the project's own secrets and configs. Each service may see only its own, so a
-/// project's containers mount parts of the gate and never all of it. Closing the gate removes those parts too.
+/// The gate subdirectory for the project's own secrets and configs. A service may see only its own files, so a
+/// project's containers mount parts of the gate instead of the entire directory. Closing the gate also removes those
+/// parts.
 const FILES: &str = "files";
 
-/// What the Compose tool creates a replica from.
+/// Builds the model from which the Compose tool creates a replica.
 pub(crate) fn model(project: &Project, setup: &Setup<'_>) -> Result<Value, EngineError> {
     let program = &setup.plan.program;
     let all_files = files(project, setup);
@@ -44,7 +45,7 @@ pub(crate) fn model(project: &Project, setup: &Setup<'_>) -> Result<Value, Engin
         object_at(&mut service, "environment").extend(variables);
         setup.add_labels(object_at(&mut service, "labels"));
         if let Some(Value::Object(hosts)) = service.get("extra_hosts") {
-            // Earlier versions of the tool write a map.
+            // Older Compose versions output a map instead of a list.
             let lines: Value = hosts.iter().map(|(name, address)| format!("{name}:{}", text(address))).collect();
             service.insert("extra_hosts".to_owned(), lines);
         }
@@ -75,7 +76,7 @@ pub(crate) fn model(project: &Project, setup: &Setup<'_>) -> Result<Value, Engin
             };
             let files = all_files.iter().filter(|file| file.service == *name);
             let volumes = list_at(&mut service, "volumes");
-            // Either way the service has a mount of the gate, without which it could start after its replica's end.
+            // Every service must mount some part of the gate, or it could start after its replica has stopped.
             if setup.epoch == TRIAL || secret_files(setup, name).is_empty() {
                 volumes.push(mount(SECRETS, &format!("{GATE_MOUNT}/{SECRETS}")));
             }
@@ -96,7 +97,7 @@ pub(crate) fn model(project: &Project, setup: &Setup<'_>) -> Result<Value, Engin
     Ok(model)
 }
 
-/// The files that a replica's gate holds for single services. A trial has none, because its gate is on a disk.
+/// Returns the per-service files for a replica's gate. A dry run gets none, because its gate is on disk.
 pub(crate) fn files(project: &Project, setup: &Setup<'_>) -> Vec<ProjectFile> {
     if setup.epoch == TRIAL {
         return Vec::new();
@@ -104,14 +105,14 @@ pub(crate) fn files(project: &Project, setup: &Setup<'_>) -> Vec<ProjectFile> {
     project.services.keys().flat_map(|service| service_files(project, setup, service)).collect()
 }
 
-/// The project's own secrets and configs for a service, and then the workload's secret files.
+/// Returns a service's Compose secrets and configs, followed by the workload's secret files.
 pub(super) fn service_files(project: &Project, setup: &Setup<'_>, service: &str) -> Vec<ProjectFile> {
     let own = project.files.iter().filter(|file| file.service == service).cloned();
     own.chain(secret_files(setup, service)).collect()
 }
 
-/// All secret files of a service that has one to itself. It mounts them one by one, because no file can be mounted into
-/// the read-only directory that the other services share.
+/// Returns all secret files of a service if at least one is exclusive to that service. They are mounted individually,
+/// because a file cannot be mounted into the read-only directory that the other services share.
 fn secret_files(setup: &Setup<'_>, service: &str) -> Vec<ProjectFile> {
     let mut files = Vec::new();
     let mut has_own = false;
@@ -130,14 +131,14 @@ fn secret_files(setup: &Setup<'_>, service: &str) -> Vec<ProjectFile> {
     if has_own { files } else { Vec::new() }
 }
 
-/// Names a file by a digest of its content and settings. So an update that changes the file makes a new one, and leaves
-/// those of running services alone.
+/// Names a file after a digest of its content and settings. An update that changes the file therefore creates a new
+/// file, and does not affect running services.
 pub(crate) fn file_name(file: &ProjectFile) -> String {
     HEXLOWER.encode(&postroad_trust::sha256(&[json!(file).to_string().as_bytes()])[..16])
 }
 
-/// Removes the files of earlier versions, which would otherwise fill the host's memory. Those that one of the `listed`
-/// containers mounts stay, because a container that stands by may have to start again.
+/// Removes files from earlier versions, which would otherwise fill the host's memory. Files that a `listed` container
+/// mounts are kept, because a stopped container may have to start again.
 pub(crate) fn clear_gate(files: &[ProjectFile], gate: &Gate, listed: &[Value]) {
     let mut kept: Vec<String> = files.iter().map(file_name).collect();
     for mount in listed.iter().flat_map(|container| items(&container["Mounts"])) {
@@ -145,13 +146,13 @@ pub(crate) fn clear_gate(files: &[ProjectFile], gate: &Gate, listed: &[Value]) {
     }
     for entry in fs::read_dir(Path::new(&gate.directory).join(FILES)).into_iter().flatten().flatten() {
         if !kept.iter().any(|name| entry.file_name() == **name) {
-            // It goes with the gate at the latest.
+            // If this fails, the file is removed along with the gate.
             let _ = fs::remove_file(entry.path());
         }
     }
 }
 
-/// Doubles each `$` in a value, which Compose would take for the start of a variable. In a key it is literal.
+/// Escapes each `$` in a value as `$$`, so that Compose does not interpolate it. Keys are never interpolated.
 fn escape(value: &mut Value) {
     match value {
         Value::String(text) => *text = text.replace('$', "$$"),
@@ -169,7 +170,8 @@ fn escape(value: &mut Value) {
     }
 }
 
-/// Makes what the containers mount. This never makes the gate itself, so a closed gate stays closed.
+/// Creates the files and directories that the containers mount. It never creates the gate itself, so a closed gate
+/// stays closed.
 pub(crate) fn fill_gate(files: &[ProjectFile], gate: &Gate) -> io::Result<()> {
     let gate = Path::new(&gate.directory);
     for (directory, mode) in [(SECRETS, 0o755), (FILES, 0o700)] {

@@ -1,5 +1,5 @@
-//! Describes a project that runs. Its containers' labels lead to its files, and the files have to say what runs:
-//! otherwise the first failover would be an update that nobody has asked for.
+//! Describes a running Compose project. The containers' labels point to the project's files, and those files must match
+//! what is running. Otherwise, the first failover would apply an unintended update.
 
 use std::{collections::BTreeSet, path::PathBuf};
 
@@ -31,15 +31,15 @@ use crate::workload::docker::{
 
 pub(crate) const HASH_LABEL: &str = COMPOSE_HASH;
 
-/// The services of a project, each with a hash that Compose would give its containers.
+/// Pairs of a service name and a config hash that Compose would give the service's containers.
 type Hashes = BTreeSet<(String, String)>;
 
-/// The engine's answers about one container of the project.
+/// What the engine reports about one of the project's containers.
 pub(crate) struct Member {
     pub(crate) container: Value,
-    /// The `Config` of its image.
+    /// The `Config` of the container's image.
     pub(crate) image: Value,
-    /// The files that it has written, if the engine has listed them in time.
+    /// The container's file system changes, if the engine listed them in time.
     pub(crate) changes: Option<Value>,
 }
 
@@ -60,7 +60,7 @@ impl Member {
         hashes.contains(&(self.service().to_owned(), self.label(HASH_LABEL).to_owned()))
     }
 
-    /// Whether it runs, or would without anybody starting it.
+    /// Returns whether the container is running, or would run again without being started manually.
     pub(crate) fn is_alive(&self) -> bool {
         !["created", "dead", "exited"].contains(&text(&self.container["State"]["Status"]))
     }
@@ -68,12 +68,12 @@ impl Member {
 
 pub(crate) async fn describe(tool: &Tool, name: &str, all: &[Member], is_podman: bool) -> Description {
     let mut found = Description { name: name.to_owned(), is_project: true, ..Description::default() };
-    // A replica has Compose's labels too, and no files.
+    // A replica also has Compose labels, but no project files.
     if let Some(clone) = all.iter().find(|member| !member.label(OWNER).is_empty()) {
         container::managed(&mut found, &clone.container);
         return found;
     }
-    // The latest `up` has used the files that count.
+    // Use the files from the most recent `up`.
     let Some(newest) = all.iter().max_by_key(|member| text(&member.container["Created"])) else { return found };
     let label = |key: &str| newest.label(&format!("com.docker.compose.project.{key}")).to_owned();
     let directory = PathBuf::from(label("working_dir"));
@@ -92,7 +92,7 @@ pub(crate) async fn describe(tool: &Tool, name: &str, all: &[Member], is_podman:
     let lines = Lines::read(&files);
     let source = Source { tool, files, running: Some((name, directory)), env_files };
     let Some(mut model) = source.model(&mut found, &[]).await else { return found };
-    // The labels do not say which profiles were active.
+    // The labels do not record which profiles were enabled.
     let mut options: &[&str] = &[];
     if all.iter().any(|member| member.is_alive() && model["services"].get(member.service()).is_none()) {
         options = &["--profile", "*"];
@@ -115,7 +115,7 @@ pub(crate) async fn describe(tool: &Tool, name: &str, all: &[Member], is_podman:
     select(&mut found, &mut model, all);
     let origin = Origin { finished, ..origin::of_running(&source.files, &whole, &model) };
     let Some(project) = source.project(&mut found, &model, &lines).await else { return found };
-    // The project's directory is on this host, so Compose's own sources are the right ones.
+    // The project directory is on this host, so the sources that Compose resolved are correct.
     for wanted in found.mounted.mounts.iter_mut().filter(|wanted| wanted.mount.origin != MountOrigin::Anonymous) {
         wanted.state = SourceState::Fixed;
     }
@@ -137,7 +137,7 @@ pub(crate) async fn describe(tool: &Tool, name: &str, all: &[Member], is_podman:
     found.define(&Contents::Project(Project { origin, ..project }))
 }
 
-/// Makes those services one-off that have ended well and that the engine would not start again, and returns them.
+/// Marks services as one-off if they exited successfully and the engine would not restart them. Returns those services.
 pub(super) fn mark_finished(found: &mut Description, model: &mut Value, all: &[Member]) -> BTreeSet<String> {
     let has_ended_well =
         |member: &Member| member.container["State"]["Status"] == "exited" && member.container["State"]["ExitCode"] == 0;
@@ -156,7 +156,7 @@ pub(super) fn mark_finished(found: &mut Description, model: &mut Value, all: &[M
     finished
 }
 
-/// Gives the wanted mounts of a service the sources that its container has. Returns whether it has the same mounts.
+/// Copies a container's actual mount sources into its service's desired mounts. Returns whether the mounts match.
 fn take_mounts(found: &mut Description, member: &Member, all: &[Member], provided: &[&str]) -> bool {
     let service = member.service();
     let mounted = &mut found.mounted;
@@ -188,7 +188,7 @@ fn take_mounts(found: &mut Description, member: &Member, all: &[Member], provide
                 .mounts
                 .iter()
                 .any(|wanted| wanted.mount.service == service && wanted.mount.target == mount.target);
-        // Compose gives an image's volume to the next container, also if the files have once named it.
+        // Compose carries an image's volume over to the next container, even if the files once gave it a name.
         let is_of_image = mount.origin == MountOrigin::Anonymous
             || mount.origin == MountOrigin::Volume
                 && members(&member.image["Volumes"]).any(|(path, _)| cleaned_path(path) == mount.target);
@@ -201,7 +201,7 @@ fn take_mounts(found: &mut Description, member: &Member, all: &[Member], provide
     is_same
 }
 
-/// Leaves in the model the services that have containers, and the one-off services that those wait for.
+/// Reduces the model to the services that have containers, plus the one-off services that they depend on.
 fn select(found: &mut Description, model: &mut Value, all: &[Member]) {
     let services = &model["services"];
     let is_active = |member: &&Member| member.is_alive() || services[member.service()]["profiles"].is_null();
@@ -209,7 +209,7 @@ fn select(found: &mut Description, model: &mut Value, all: &[Member]) {
     let mut kept = BTreeSet::new();
     while let Some(name) = next.pop() {
         if kept.insert(name.to_owned()) {
-            // An optional service of a profile that was off has no container, and has never run.
+            // An optional service in a disabled profile has no container and never ran.
             let is_needed = |(other, need): &(&String, &Value)| {
                 need["required"] != false || all.iter().any(|member| member.service() == *other)
             };
@@ -229,7 +229,7 @@ fn select(found: &mut Description, model: &mut Value, all: &[Member]) {
     }
 }
 
-/// What a project's files say.
+/// The configuration in a project's files, against which the running containers are compared.
 struct Comparison<'a> {
     model: &'a Value,
     project: &'a Project,

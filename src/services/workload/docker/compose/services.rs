@@ -1,4 +1,4 @@
-//! What the driver needs to know of each service of a project, and the model from which some of them are created.
+//! Extracts what the driver needs to know about each service, and builds models that create only some of the services.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -26,10 +26,10 @@ use crate::workload::docker::{
 const INTERVAL_DEFAULT: Duration = Duration::from_secs(30);
 const RETRIES_DEFAULT: u32 = 3;
 
-/// The services of a plan. A digest of settings is the same for each epoch, and whichever links the workload has.
+/// Describes the services of a plan. The settings digests do not depend on the epoch or on the workload's links.
 ///
-/// The digests outlast an upgrade. A release that computed others would replace lasting containers at their next start,
-/// and run finished services again.
+/// The digests must be stable across releases. If they changed, persistent containers would be replaced at their next
+/// start, and finished services would run again.
 pub(crate) fn services(plan: &ContainerPlan) -> Result<Vec<Service>, EngineError> {
     let plan = ContainerPlan { hosts: Vec::new(), aliases: Vec::new(), ..plan.clone() };
     let pinned = plan.program.containers.iter().flat_map(|containers| &containers.images);
@@ -51,7 +51,7 @@ pub(crate) fn services(plan: &ContainerPlan) -> Result<Vec<Service>, EngineError
         let networks: Value = members(&service["networks"]).map(|(key, _)| model["networks"][key].clone()).collect();
         let files = replica::service_files(&project, &setup, name);
         let settings = postroad_trust::sha256(&[json!([shape, networks, files]).to_string().as_bytes()]);
-        // These depend on whether the original is on this host.
+        // Exclude these keys, because they depend on whether the original is on this host.
         shape.retain(|key, _| key != "hostname" && key != "ports");
         let work = postroad_trust::sha256(&[json!([shape, files]).to_string().as_bytes()]);
         Service {
@@ -93,8 +93,8 @@ fn read(name: &str, service: &Value, settings: String, work: String) -> Service 
     }
 }
 
-/// Leaves in a replica's model the services of a part. They name the containers of the others in place of their
-/// services, since the Compose tool would otherwise create those too.
+/// Reduces a replica's model to the services in `part`. References to other services are replaced with references to
+/// their containers, because the Compose tool would otherwise create those services too.
 pub(crate) fn narrow(model: &mut Value, part: &Part, all: &[Service]) {
     let Some(services) = model["services"].as_object_mut() else { return };
     services.retain(|name, _| part.counts.contains_key(name));
@@ -108,7 +108,7 @@ pub(crate) fn narrow(model: &mut Value, part: &Part, all: &[Service]) {
     }
 }
 
-/// The services whose containers a service of a model names in its own.
+/// Returns the services whose containers this service references through shared namespaces or links.
 pub(crate) fn named_services(service: &Value) -> Vec<&str> {
     let shared = NAMESPACES.iter().filter_map(|key| text(&service[key]).strip_prefix("service:"));
     let linked = items(&service["links"]).iter().filter_map(|link| text(link).split(':').next());
@@ -124,7 +124,7 @@ fn name_containers(service: &mut Object, part: &Part) {
     }
     for link in items(&service.remove("links").unwrap_or_default()) {
         let (other, alias) = text(link).split_once(':').unwrap_or_else(|| (text(link), text(link)));
-        // On a project's network the engine looks a link's target up by name. Its default bridge has no names.
+        // On a project network, the engine resolves a link's target by name. The default bridge has no name resolution.
         let is_named = service.get("network_mode").is_none_or(|mode| mode != "bridge");
         match part.others.get(other) {
             _ if part.counts.contains_key(other) => list_at(service, "links").push(link.clone()),

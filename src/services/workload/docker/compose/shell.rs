@@ -1,5 +1,5 @@
-//! What Compose takes from where it runs, and leaves out of its canonical form: which paths were relative, and the
-//! proxies of the `docker` command.
+//! Recovers the details that Compose takes from its environment but omits from its canonical form: which paths were
+//! relative, and the `docker` command's proxy settings.
 
 use std::{
     env,
@@ -17,11 +17,12 @@ use crate::workload::docker::{
     mounts::described::{RELATIVE, cleaned_path},
 };
 
-/// Another way to every file. With its directory spelled so, a project's relative paths begin with this and its
-/// absolute ones do not. The tool's own `--no-path-resolution` would not find the files of `env_file`.
+/// An alias for the root directory. If the project directory is given with this prefix, relative paths resolve to paths
+/// with the prefix and absolute paths do not. The tool's `--no-path-resolution` is no alternative, because it fails to
+/// find `env_file` files.
 const DETOUR: &str = "/proc/self/root";
 
-/// The keys of a proxy in the `docker` command's configuration, each with its variable.
+/// The proxy keys in the `docker` command's configuration, and the corresponding environment variables.
 const PROXIES: [(&str, &str); 5] = [
     ("allProxy", "all_proxy"),
     ("ftpProxy", "ftp_proxy"),
@@ -30,11 +31,12 @@ const PROXIES: [(&str, &str); 5] = [
     ("noProxy", "no_proxy"),
 ];
 
-/// That configuration holds logins and a few settings.
+/// The `docker` configuration file contains only credentials and a few settings.
 const CONFIG_BYTES_MAX: u64 = 1 << 20;
 
 impl Source<'_> {
-    /// Completes a model. Nothing if the tool fails, which is then an obstacle.
+    /// Adds the proxy settings and relative paths to a model. If the tool fails, records an obstacle and returns
+    /// `None`.
     pub(super) async fn complete(&self, found: &mut Description, options: &[&str], model: &mut Value) -> Option<()> {
         if self.running.is_none() && !self.tool.is_afar {
             add_proxies(model, &own_proxies());
@@ -65,7 +67,7 @@ fn binds(model: &Value) -> impl Iterator<Item = (&String, &Value)> {
     all.filter(|(_, volume)| volume["type"] == "bind")
 }
 
-/// The way from a directory to a path, such as `./data` or `../shared`.
+/// Returns `path` relative to `directory`, such as `./data` or `../shared`.
 pub(super) fn relative(directory: &str, path: &str) -> String {
     let [from, to] = [directory, path].map(|path| path.split('/').filter(|part| !part.is_empty()).collect::<Vec<_>>());
     let common = from.iter().zip(&to).take_while(|(one, other)| one == other).count();
@@ -73,7 +75,7 @@ pub(super) fn relative(directory: &str, path: &str) -> String {
     [&start[..], &to[common..]].concat().join("/")
 }
 
-/// The proxies that `docker compose up` would give containers in this shell.
+/// Returns the proxy settings that `docker compose up` would pass to containers in this environment.
 fn own_proxies() -> Value {
     let variable = |name: &str| env::var(name).ok().filter(|value| !value.is_empty());
     let directory = variable("DOCKER_CONFIG").map(PathBuf::from).or_else(|| Some(env::home_dir()?.join(".docker")));
@@ -94,7 +96,7 @@ pub(super) fn add_proxies(model: &mut Value, proxies: &Value) {
     }
 }
 
-/// Keeps the proxies that a running container has from neither its files nor its image.
+/// Preserves the proxy variables of a running container that come from neither its files nor its image.
 pub(super) fn keep_proxies(model: &mut Value, service: &str, container: &Value, image: &Value) {
     let Some(Value::Object(service)) = model["services"].get_mut(service) else { return };
     let own = items(&container["Config"]["Env"]).iter().filter(|line| !items(&image["Env"]).contains(line));

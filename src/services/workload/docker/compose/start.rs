@@ -1,7 +1,8 @@
-//! Starts all containers of a project in the order of `depends_on`, for callers of `Engine::start`. A node starts them
-//! service by service instead.
+//! Starts all of a project's containers in `depends_on` order, for callers of `Engine::start`. A node instead starts
+//! them one service at a time.
 //!
-//! The Compose tool's own `start` cannot be repeated after a lost answer, because it runs a finished migration again.
+//! The Compose tool's own `start` is not safe to retry after a lost response, because it would rerun a finished
+//! migration.
 
 use std::time::Duration;
 
@@ -24,17 +25,17 @@ use crate::workload::docker::{
     names::Names,
 };
 
-/// How long services may wait for each other. It allows for a migration, and ends before a rollout counts as stalled.
+/// How long services may wait for their dependencies. This allows for a migration, but expires before a rollout counts
+/// as stalled.
 const START_TIMEOUT: Duration = Duration::from_mins(10);
 
-/// The pause between two looks at a service that others wait for. It doubles, since most waits are short.
+/// The interval for polling a dependency. It starts low and doubles, because most waits are short.
 const PAUSE_MIN: Duration = Duration::from_millis(50);
 const PAUSE_MAX: Duration = Duration::from_secs(1);
 
-/// Starts those containers of a project that have never been started, each once its dependencies allow it.
+/// Starts each of a project's containers that has never been started, as soon as its dependencies allow.
 ///
-/// # Errors
-/// Those of the engine. It is refused when a dependency has failed or takes too long.
+/// # Errors Fails if the engine fails, or if a dependency fails or takes too long.
 pub async fn start(client: &Client, names: &Names, setup: &Setup<'_>) -> Result<(), EngineError> {
     let Contents::Project(project) = setup.contents()? else {
         return Err(EngineError::refused("the workload is no Compose project"));
@@ -67,7 +68,7 @@ pub async fn start(client: &Client, names: &Names, setup: &Setup<'_>) -> Result<
     }
 }
 
-/// The containers that may start now, or else why one of them never will.
+/// Returns the containers that can start now, or the reason why one of them can never start.
 pub(super) fn due<'a>(project: &Project, containers: &'a [Container]) -> Result<Vec<&'a Container>, String> {
     let mut due = Vec::new();
     for container in containers.iter().filter(|container| container.state == ContainerState::Created) {

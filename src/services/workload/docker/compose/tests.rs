@@ -1,4 +1,4 @@
-//! Projects, from a recorded answer of Compose 5.5 and the container that it has made of the service `web`.
+//! Tests projects against recorded output from Compose 5.5, and the container that it created for the `web` service.
 
 use std::{fs, os::unix::fs::PermissionsExt as _};
 
@@ -45,7 +45,7 @@ fn read(changes: &[(&str, Value)]) -> (Description, Project) {
     (found.define(&Contents::Project(project.clone())), project)
 }
 
-// A secret from a file is no mount, because the definition carries its value.
+// A file-based secret is not a mount, because the definition contains its value.
 #[test]
 fn a_project_carries_its_secrets_and_configs() {
     let (found, project) = read(&[]);
@@ -297,8 +297,12 @@ async fn a_missing_tool_is_an_obstacle() {
     assert!(said.starts_with("COMPOSE_MISSING: could not run") && said.contains("Install"), "{said}");
 }
 
-/// The keys of the Compose specification as of Compose 5.5, and what becomes of each: it is `kept` in the definition,
-/// `followed` in another way or means nothing to a running container, or it is `warned` of or `refused`.
+/// The keys of the Compose specification as of Compose 5.5, and how each is handled:
+///
+/// - `kept`: stored in the definition
+/// - `followed`: handled in another way, or irrelevant to a running container
+/// - `warned`: produces a warning
+/// - `refused`: rejected
 const KEYS: [(&str, &str, &str); 19] = [
     ("", "followed", "version include x-own"),
     ("", "refused", "models newer"),

@@ -1,4 +1,4 @@
-//! Finds the Compose tool, and runs it with bounds on its time and its output.
+//! Finds the Compose tool, and runs it with a timeout and an output limit.
 
 use std::{
     collections::BTreeSet,
@@ -32,41 +32,42 @@ const PLUGIN_DIRECTORIES: [&str; 4] = [
     "/usr/libexec/docker/cli-plugins",
 ];
 
-/// How long the tool may read a project. It takes a tenth of a second, and longer with an `include` from a server.
+/// The timeout for reading a project. This normally takes a tenth of a second, but longer with a remote `include`.
 const READ_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// How long the tool may create a project's containers. Each takes a tenth of a second, and seconds on a busy host.
+/// The timeout for creating a project's containers. Each takes a tenth of a second, or seconds on a busy host.
 const CREATE_TIMEOUT: Duration = Duration::from_mins(1);
 
-/// The most that is read of either output. The tool indents its JSON, which is otherwise as large as a definition.
+/// The size limit for each output stream. The tool's JSON is about as large as a definition, plus indentation.
 const OUTPUT_BYTES_MAX: u64 = 8 << 20;
 
-/// How the tool reports that its connection has broken, or that the engine is still busy with an earlier request.
+/// Messages that indicate a transient error: a broken connection, or an engine that is still busy with an earlier
+/// request.
 const PASSING: [&str; 6] =
     ["Conflict.", "already exists", "Cannot connect", "connection reset", "during connect", "failed to connect"];
 
-/// The Compose tool of this host. It is looked for at each use, so it may be installed while the node runs.
+/// This host's Compose tool. It is located on each use, so it can be installed while the node is running.
 #[derive(Clone, Debug)]
 pub struct Tool {
     configured: Option<PathBuf>,
-    /// Whether the containers will run on other machines than this one.
+    /// Whether the containers will run on a different machine.
     pub(super) is_afar: bool,
 }
 
-/// Why the tool has no answer. The sentences hold no value from a project's files.
+/// An error from running the tool. The messages never contain values from a project's files.
 pub(super) enum ToolError {
     Missing(String),
     Failed(String),
     TimedOut(String),
 }
 
-/// What a successful run has written.
+/// The output of a successful run.
 pub(super) struct Said {
     pub(super) output: Vec<u8>,
     pub(super) warnings: Vec<String>,
 }
 
-/// The next step when the tool is missing.
+/// The hint for a missing tool.
 pub(super) const INSTALL: &str = "Install Docker Compose 2 or later, or name its path in workload.compose";
 
 impl Tool {
@@ -74,7 +75,8 @@ impl Tool {
         Self { configured, is_afar: false }
     }
 
-    /// The tool of a machine that is no host, whose proxies are of no use to containers.
+    /// Sets whether the tool runs on a machine outside the cluster, whose proxy settings do not apply to the
+    /// containers.
     #[doc(hidden)]
     #[must_use]
     pub fn afar(self, is_afar: bool) -> Self {
@@ -93,7 +95,7 @@ impl Tool {
         run_build(command, platform)
     }
 
-    /// The plugin comes first, because the `docker-compose` of older distributions is version 1.
+    /// Locates the tool. The plugin is preferred, because `docker-compose` is version 1 on older distributions.
     fn find(&self) -> Result<PathBuf, ToolError> {
         let variable = |name: &str| env::var_os(name).filter(|value| !value.is_empty());
         if let Some(named) = self.configured.clone() {
@@ -108,7 +110,8 @@ impl Tool {
         found.ok_or_else(|| ToolError::Missing(format!("the Compose tool is not installed on {place}")))
     }
 
-    /// Runs a command that needs no engine. With `has_shell`, the project's files see this process's variables.
+    /// Runs a command that does not need the engine. If `has_shell` is set, the tool inherits this process's
+    /// environment.
     pub(super) async fn read(&self, words: &[OsString], input: &str, has_shell: bool) -> Result<Said, ToolError> {
         let mut command = Command::new(self.find()?);
         if !has_shell {
@@ -119,8 +122,9 @@ impl Tool {
         self.finish(command, input, READ_TIMEOUT).await
     }
 
-    /// Creates those containers and networks of a project that do not exist yet. Nothing but the model shapes them: no
-    /// variable, no file and no setting of the `docker` command. The model goes through a pipe, as it holds passwords.
+    /// Creates the containers and networks of a project that do not exist yet. The model is the only input: the tool
+    /// sees no environment variables, files or `docker` settings. The model is passed through a pipe because it
+    /// contains passwords.
     pub(crate) async fn create(&self, client: &Client, name: &str, model: &Value) -> Result<(), EngineError> {
         let created = async {
             let mut host = OsString::from("unix://");
@@ -146,7 +150,7 @@ impl Tool {
             Err(ToolError::Missing(why)) => Err(EngineError::refused(format!("{why}. {INSTALL}"))),
             Err(ToolError::TimedOut(why)) => Err(unanswered(why)),
             Err(ToolError::Failed(why)) => {
-                // An engine that is away explains the failure better, and says nothing about the project.
+                // If the engine is down, report that instead, because the project is not at fault.
                 client.info().await?;
                 let message = format!("the Compose tool could not create the containers: {why}");
                 let is_passing = PASSING.iter().any(|words| why.contains(words));
@@ -169,7 +173,7 @@ impl Tool {
     }
 }
 
-/// One word, so that no path is taken for an option.
+/// Formats an option as `name=path`, so that the path cannot be mistaken for another option.
 pub(super) fn option(name: &str, path: &Path) -> OsString {
     let mut word = OsString::from(format!("{name}="));
     word.push(path);
@@ -185,7 +189,7 @@ async fn run(mut command: Command, input: &str, limit: Duration) -> Result<Said,
     let stdout = child.stdout.take();
     let stderr = child.stderr.take();
     let write = async {
-        // A tool that exits without reading says why.
+        // Ignore write errors. If the tool exits without reading its input, it prints the reason.
         if let Some(mut stdin) = stdin {
             let _ = stdin.write_all(input.as_bytes()).await;
         }

@@ -1,7 +1,7 @@
-//! What the successors of a running container keep of it: all that its operator has set.
+//! Extracts the settings that clones of a running container keep, which are all the settings that the operator chose.
 //!
-//! The engine reports those settings mixed with the image's defaults and its own. A kept default would outlive an
-//! update of the image, or be wrong on another engine.
+//! The engine reports those settings merged with the defaults of the image and the engine. A stored default would stay
+//! in effect after an image update, or be wrong on another engine.
 
 use postroad_core::collect::{Collect, StableSort};
 use serde_json::{Value, json};
@@ -12,7 +12,8 @@ use crate::workload::docker::{
     obstacles::stored::CONFIG_KEYS,
 };
 
-/// The keys of `HostConfig` that each replica gets anew, or that only concern the command that made the original.
+/// The `HostConfig` keys that are set separately for each replica, or that only matter to the command that created the
+/// original.
 const REPLACED: [&str; 9] = [
     "AutoRemove",
     "Binds",
@@ -25,25 +26,25 @@ const REPLACED: [&str; 9] = [
     "VolumesFrom",
 ];
 
-/// The keys of `HostConfig` whose zero, false or empty list is a setting, and for which null is the default.
+/// The `HostConfig` keys whose default is null, so that zero, false or an empty list is an explicit setting.
 const NULLABLE: [&str; 4] = ["Init", "MaskedPaths", "MemorySwappiness", "ReadonlyPaths"];
 
 const SHARED_MEMORY_DEFAULT: u64 = 64 << 20;
 const PODMANS_SHARED_MEMORY: u64 = 65_536_000;
 
-/// The engine's answers about a running container.
+/// What the engine reports about a running container.
 pub(super) struct Inspected {
     pub(super) container: Value,
-    /// The `Config` of its image.
+    /// The `Config` of the container's image.
     pub(super) image: Value,
-    /// Those of its networks that are not the engine's own.
+    /// The container's networks, excluding the engine's built-in networks.
     pub(super) networks: Vec<Value>,
     /// The engine's `/info`.
     pub(super) engine: Value,
     pub(super) is_podman: bool,
 }
 
-/// Whether every engine has a network of this name, on which containers have no aliases.
+/// Returns whether this is a built-in network. Containers have no aliases on those.
 pub(super) fn is_builtin(network: &str) -> bool {
     ["bridge", "default", "host", "none", "podman"].contains(&network)
 }
@@ -77,7 +78,8 @@ impl Inspected {
         cloned
     }
 
-    /// Podman reports its own defaults as settings, and names limits otherwise than any engine takes them.
+    /// Normalizes Podman's output. Podman reports its defaults as settings, and reports ulimits under names that no
+    /// engine accepts.
     fn undo_podman(&self, cloned: &mut Cloned) {
         let added =
             [("HOSTNAME", text(&self.container["Config"]["Hostname"])), ("TERM", "xterm"), ("container", "podman")];
@@ -124,11 +126,11 @@ impl Inspected {
                 kept.insert(key.to_owned(), own);
             }
         }
-        // Without an entrypoint the engine would use the image's. A list of one empty text means none.
+        // Without an entrypoint, the engine would use the image's. A list with one empty string clears it.
         if is_set(&self.image["Entrypoint"]) && !is_set(&config["Entrypoint"]) {
             kept.insert("Entrypoint".to_owned(), json!([""]));
         }
-        // A container with its own entrypoint does not get the image's command.
+        // A container that overrides the entrypoint does not inherit the image's command.
         if kept.contains_key("Entrypoint") && is_set(&config["Cmd"]) {
             kept.insert("Cmd".to_owned(), config["Cmd"].clone());
         }
@@ -141,7 +143,8 @@ impl Inspected {
 
     fn host(&self) -> Object {
         let is_default = |key: &str, value: &Value| match key {
-            // The command line can only empty these lists. Their defaults grow from release to release.
+            // The command line can only clear these lists, so a non-empty list is a default. The defaults grow with
+            // each release.
             "MaskedPaths" | "ReadonlyPaths" => is_set(value),
             "CgroupnsMode" => *value == if self.engine["CgroupVersion"] == "2" { "private" } else { "host" },
             "LogConfig" => value["Type"] == self.engine["LoggingDriver"] && !is_set(&value["Config"]),
@@ -165,7 +168,7 @@ impl Inspected {
         let mut endpoints = Vec::new();
         for (network, endpoint) in members(&self.container["NetworkSettings"]["Networks"]) {
             if !is_builtin(network) {
-                // A clone has another name, and its neighbors know it by the original's.
+                // A clone has a different name, but other containers still use the original's name to reach it.
                 let aliases = items(&endpoint["Aliases"]).iter().map(text).chain([self.name()]);
                 let mut aliases: Vec<String> =
                     aliases.filter(|alias| *alias != self.short_id()).map(str::to_owned).collect();
@@ -183,7 +186,8 @@ impl Inspected {
     }
 }
 
-/// Another host can make a bridge, with a subnet that is free there. Other drivers depend on the host's hardware.
+/// Returns the settings of a bridge network, which another host can recreate with a subnet that is free there. Other
+/// drivers depend on the host's hardware.
 fn bridge(network: &Value) -> Option<Bridge> {
     (network["Driver"] == "bridge").then(|| Bridge {
         is_internal: network["Internal"] == true,

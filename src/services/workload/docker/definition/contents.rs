@@ -1,7 +1,8 @@
-//! A definition, and its bytes: deflated JSON, so that the same definition always has the same bytes.
+//! The content of a definition, and its encoding as deflate-compressed JSON. Equal definitions encode to identical
+//! bytes.
 //!
-//! A definition names no image and no mount, since a revision records those. It holds passwords, so only tests can
-//! print it.
+//! A definition contains no images or mounts, because the revision records those. It contains passwords, so it
+//! implements `Debug` only in tests.
 
 use std::{
     collections::BTreeMap,
@@ -14,15 +15,16 @@ use postroad_core::collect::Collect;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
-/// The most that a definition may have before its compression. Ten times what the cluster stores of it is ample.
+/// The size limit for an uncompressed definition. Ten times the limit on the stored size is ample.
 pub(crate) const PLAIN_BYTES_MAX: usize = 1 << 20;
 
 pub(crate) type Object = Map<String, Value>;
 
-/// Networks that outlive a replica, by their names on the engine. One without settings has to exist on each host.
+/// Networks that outlive a replica, keyed by their engine names. A network without settings must already exist on each
+/// host.
 pub(crate) type Networks = BTreeMap<String, Option<Bridge>>;
 
-/// The archives of `config` mounts in Base64, by their digests.
+/// The Base64-encoded archives of `config` mounts, keyed by digest.
 pub(crate) type MountedFiles = BTreeMap<String, String>;
 
 #[derive(Clone, PartialEq, Serialize, Deserialize)]
@@ -33,74 +35,74 @@ pub(crate) enum Contents {
     Project(Project),
 }
 
-/// A single container. Where the engine's own JSON is kept, it has only what the operator has set.
+/// The definition of a single container. Fields that hold the engine's raw JSON contain only the operator's settings.
 #[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(Debug))]
 #[serde(default)]
 pub(crate) struct Cloned {
     /// The engine's `Config`, without `Env`.
     pub(crate) config: Object,
-    /// A variable without a value removes that of the image.
+    /// A variable without a value unsets the image's variable of the same name.
     pub(crate) environment: BTreeMap<String, Option<String>>,
     /// The engine's `HostConfig`.
     pub(crate) host: Object,
-    /// The networks that it joins, with its aliases in each. The first one is its `NetworkMode`.
+    /// The networks that the container joins, with its aliases on each. The first network is its `NetworkMode`.
     pub(crate) endpoints: Vec<(String, Vec<String>)>,
     pub(crate) networks: Networks,
-    /// The engine's `IPAMConfig` in each network in which the original has a fixed address.
+    /// The engine's `IPAMConfig` for each network on which the original has a static address.
     #[serde(skip_serializing_if = "Object::is_empty")]
     pub(crate) addresses: Object,
     #[serde(skip_serializing_if = "MountedFiles::is_empty")]
     pub(crate) mounted_files: MountedFiles,
 }
 
-/// A Compose project. Its texts are literal: a dollar sign stands for itself.
+/// The definition of a Compose project. Its strings are literal, so `$` is not escaped.
 #[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(Debug))]
 #[serde(default)]
 pub(crate) struct Project {
-    /// A control node leaves this out when it compares two definitions.
+    /// A control node ignores this field when it compares two definitions.
     pub(crate) origin: Origin,
-    /// In Compose's canonical form.
+    /// The services, in Compose's canonical form.
     pub(crate) services: BTreeMap<String, Object>,
-    /// The networks that each replica has to itself, by their keys and in Compose's canonical form.
+    /// The networks that are private to each replica, by Compose key and in canonical form.
     pub(crate) own_networks: BTreeMap<String, Object>,
-    /// The engine's names of the other networks, by their keys.
+    /// The engine names of all other networks, by Compose key.
     pub(crate) network_names: BTreeMap<String, String>,
     pub(crate) networks: Networks,
-    /// The values of its `secrets` and `configs`.
+    /// The values of the project's `secrets` and `configs`.
     pub(crate) files: Vec<ProjectFile>,
     #[serde(skip_serializing_if = "MountedFiles::is_empty")]
     pub(crate) mounted_files: MountedFiles,
 }
 
-/// A file that one service gets.
+/// A file that is mounted into one service.
 #[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(Debug))]
 pub(crate) struct ProjectFile {
     pub(crate) service: String,
     /// An absolute path in the container.
     pub(crate) target: String,
-    /// In Base64.
+    /// The Base64-encoded content.
     pub(crate) content: String,
     pub(crate) user: u32,
     pub(crate) group: u32,
     pub(crate) mode: u32,
 }
 
-/// A bridge network that a host creates if it lacks it.
+/// A bridge network that a host creates if it is missing.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct Bridge {
     pub(crate) is_internal: bool,
     pub(crate) has_ipv6: bool,
     pub(crate) options: Object,
-    /// The engine's `IPAM.Config`. Without any, the engine chooses a subnet.
+    /// The engine's `IPAM.Config`. If it is empty, the engine chooses a subnet.
     pub(crate) ranges: Vec<Value>,
 }
 
 impl Project {
-    /// Puts its services into the networks of the project with this name, where originals may be running beside them.
+    /// Attaches the services to the networks of the named project, where originals may still be running alongside them.
     pub(crate) fn join_networks_of(&mut self, project: &str) {
         for (key, network) in std::mem::take(&mut self.own_networks) {
             let name = format!("{project}_{key}");
@@ -113,7 +115,7 @@ impl Project {
 }
 
 impl Contents {
-    /// Nothing if it is too large even before its compression.
+    /// Encodes the definition, or returns `None` if its uncompressed size is too large.
     pub(crate) fn encode(&self) -> Option<Definition> {
         let plain = serde_json::to_vec(self).ok().filter(|plain| plain.len() <= PLAIN_BYTES_MAX)?;
         let mut encoder = DeflateEncoder::new(Vec::new(), Compression::best());
@@ -124,23 +126,23 @@ impl Contents {
     pub(crate) fn decode(definition: &Definition) -> Result<Self, String> {
         let mut plain = Vec::new();
         let read = DeflateDecoder::new(&definition.0[..]).take(PLAIN_BYTES_MAX as u64).read_to_end(&mut plain);
-        // The parser's own message may quote a password.
+        // Discard the parser's error, because it may quote a password.
         let contents = read.ok().and_then(|_| serde_json::from_slice(&plain).ok());
         contents.ok_or_else(|| "the definition of the containers is damaged, or is of a newer release".to_owned())
     }
 }
 
-/// A member of an object, or null.
+/// Returns the value for `key`, or null.
 pub(crate) fn member<'a>(object: &'a Object, key: &str) -> &'a Value {
     object.get(key).unwrap_or(&Value::Null)
 }
 
-/// The members of an object. Any other value has none.
+/// Iterates over the members of an object. Any other value yields nothing.
 pub(crate) fn members(value: &Value) -> impl Iterator<Item = (&String, &Value)> {
     value.as_object().into_iter().flatten()
 }
 
-/// Whether a value differs from what the engine and Compose write for a setting that nobody has made.
+/// Returns whether a value differs from the zero value that the engine and Compose report for an unset setting.
 pub(crate) fn is_set(value: &Value) -> bool {
     match value {
         Value::Null => false,
@@ -152,7 +154,7 @@ pub(crate) fn is_set(value: &Value) -> bool {
     }
 }
 
-/// The object under a key, which replaces whatever else is there.
+/// Returns the object at `key`. A missing or differently typed value is replaced with an empty object.
 pub(crate) fn object_at<'a>(object: &'a mut Object, key: &str) -> &'a mut Object {
     let value = object.entry(key).or_insert(Value::Null);
     if !value.is_object() {
@@ -161,7 +163,7 @@ pub(crate) fn object_at<'a>(object: &'a mut Object, key: &str) -> &'a mut Object
     value.as_object_mut().expect("it has just become an object")
 }
 
-/// The list under a key, which replaces whatever else is there.
+/// Returns the array at `key`. A missing or differently typed value is replaced with an empty array.
 pub(crate) fn list_at<'a>(object: &'a mut Object, key: &str) -> &'a mut Vec<Value> {
     let value = object.entry(key).or_insert(Value::Null);
     if !value.is_array() {
@@ -170,7 +172,7 @@ pub(crate) fn list_at<'a>(object: &'a mut Object, key: &str) -> &'a mut Vec<Valu
     value.as_array_mut().expect("it has just become a list")
 }
 
-/// The variables of an `Env`. Of two with one name the later counts, as it does in the container.
+/// Parses an `Env` list. If a name occurs twice, the last value wins, as it does in the container.
 pub(crate) fn variables(list: &Value) -> BTreeMap<String, Option<String>> {
     let split = |line: &str| match line.split_once('=') {
         Some((name, value)) => (name.to_owned(), Some(value.to_owned())),

@@ -1,5 +1,4 @@
-//! Creates the containers of a replica. A call may be repeated after any failure: it finds what an earlier one has
-//! made by its name and labels.
+//! Creates a replica's containers. Creation is idempotent: a retry finds existing containers by their names and labels.
 
 use std::path::Path;
 
@@ -22,11 +21,10 @@ use crate::workload::docker::{
     names::{COMPOSE_PROJECT, COMPOSE_SERVICE, GATE_MOUNT},
 };
 
-/// Creates those containers of a replica that do not exist yet, and their networks.
+/// Creates the containers of a replica that do not exist yet, and their networks.
 ///
-/// # Errors
-/// Those of the engine and of the Compose tool. It is refused if somebody else's container has the replica's name, and
-/// if a created container is not what was asked for. The caller removes what was created.
+/// # Errors Fails if the engine or the Compose tool fails, if an unrelated container has the replica's name, or if a
+/// created container does not match the request. The caller must remove whatever was created.
 pub async fn create(client: &Client, tool: &Tool, setup: &Setup<'_>) -> Result<(), EngineError> {
     reserve_subnets(client, setup).await?;
     match setup.contents()? {
@@ -40,7 +38,7 @@ pub async fn create(client: &Client, tool: &Tool, setup: &Setup<'_>) -> Result<(
 
 pub(crate) async fn reserve_subnets(client: &Client, setup: &Setup<'_>) -> Result<(), EngineError> {
     for network in subnets::fixed(setup.plan) {
-        // A network that the engine refuses is reported for its own workload.
+        // If the engine rejects a network, the error is reported for the workload that the network belongs to.
         match add_networks(client, &network, setup).await {
             Err(error) if error.is_transient() => return Err(error),
             Ok(()) | Err(_) => {}
@@ -49,7 +47,7 @@ pub(crate) async fn reserve_subnets(client: &Client, setup: &Setup<'_>) -> Resul
     Ok(())
 }
 
-/// What the engine says about something, or nothing if it does not have it.
+/// Fetches an object from the engine, or returns `None` if it does not exist.
 pub(crate) async fn find(client: &Client, path: &str) -> Result<Option<Value>, EngineError> {
     match client.get(path).await {
         Err(error) if error.kind == EngineErrorKind::Missing => Ok(None),
@@ -73,7 +71,7 @@ async fn container(client: &Client, cloned: &Cloned, setup: &Setup<'_>) -> Resul
     add_networks(client, &cloned.networks, setup).await?;
     let name = escaped(&setup.name);
     let answer = client.send(Request::post(format!("/containers/create?name={name}")).json(&request)).await?;
-    // Podman reports a name that is taken as an error of its own.
+    // Podman reports a name conflict with a different status.
     if answer.status != StatusCode::CONFLICT && !answer.message().contains("already in use") {
         answer.success()?;
     }
@@ -85,7 +83,7 @@ async fn container(client: &Client, cloned: &Cloned, setup: &Setup<'_>) -> Resul
     }
     check(&created, setup)?;
     let ignored = request::ignored(&request, &created);
-    // Podman reports its settings in other words than it takes them.
+    // Podman reports settings in a different form than it accepts them, so they cannot be compared.
     if !ignored.is_empty() && !setup.info.is_podman {
         let version = &setup.info.version;
         let ignored = some(ignored);
@@ -101,7 +99,7 @@ async fn container(client: &Client, cloned: &Cloned, setup: &Setup<'_>) -> Resul
     Ok(())
 }
 
-/// Has the Compose tool create the services of a model under a project's name that is the replica's alone. Returns the
+/// Creates a model's services with the Compose tool, under a project name that is unique to the replica. Returns the
 /// inspected containers of that project.
 pub(crate) async fn project(
     client: &Client,
@@ -111,7 +109,7 @@ pub(crate) async fn project(
     name: &str,
     setup: &Setup<'_>,
 ) -> Result<Vec<Value>, EngineError> {
-    // Compose would take any container with the project's label for its own.
+    // Check for unrelated containers first, because Compose takes over any container that has the project's label.
     listed_project(client, name, setup).await?;
     for (name, service) in members(&model["services"]) {
         let asked = items(&service["volumes"]).iter().map(|volume| text(&volume["target"]));
@@ -131,7 +129,7 @@ pub(crate) async fn project(
     Ok(created)
 }
 
-/// Writes the files that single services get into the gate.
+/// Writes the per-service files to the gate.
 pub(crate) fn fill_gate(project: &Project, setup: &Setup<'_>) -> Result<(), EngineError> {
     let Some(gate) = setup.gate else { return Ok(()) };
     replica::fill_gate(&replica::files(project, setup), gate).map_err(|error| {
@@ -139,7 +137,8 @@ pub(crate) fn fill_gate(project: &Project, setup: &Setup<'_>) -> Result<(), Engi
     })
 }
 
-/// The ids of the containers that have the project's label, or a name that Compose would give.
+/// Returns the IDs of the containers that have the project's label or a name that Compose would generate. Fails if any
+/// of them does not belong to the replica.
 async fn listed_project(client: &Client, project: &str, setup: &Setup<'_>) -> Result<Vec<String>, EngineError> {
     let listed = client.get("/containers/json?all=1").await?;
     let start = format!("{project}-");
@@ -171,7 +170,7 @@ async fn add_networks(client: &Client, networks: &Networks, setup: &Setup<'_>) -
         let bridge = bridge.as_ref().ok_or_else(|| {
             EngineError::refused(format!("this host lacks the network {name}. Create it: docker network create {name}"))
         })?;
-        // Another replica may have created it at the same moment.
+        // Another replica may have created the network concurrently.
         if let Err(error) = client.post("/networks/create", &request::network(name, bridge, setup)).await
             && !has_network(client, name).await?
         {
@@ -181,12 +180,12 @@ async fn add_networks(client: &Client, networks: &Networks, setup: &Setup<'_>) -
     Ok(())
 }
 
-/// A lookup by name would also match the beginning of an id.
+/// Returns whether the network exists. It lists all networks, because a lookup by name would also match an ID prefix.
 pub(crate) async fn has_network(client: &Client, name: &str) -> Result<bool, EngineError> {
     Ok(items(&client.get("/networks").await?).iter().any(|network| network["Name"] == name))
 }
 
-/// Whether a created container has only the volumes of its record (AV-3), and can be fenced.
+/// Verifies that a created container has only the volumes in the workload's record (AV-3), and that it can be fenced.
 pub(crate) fn check(created: &Value, setup: &Setup<'_>) -> Result<(), EngineError> {
     let host = &created["HostConfig"];
     let service = text(&created["Config"]["Labels"][COMPOSE_SERVICE]);
@@ -195,7 +194,7 @@ pub(crate) fn check(created: &Value, setup: &Setup<'_>) -> Result<(), EngineErro
     if setup.info.is_podman {
         return Ok(());
     }
-    // A mount that creates its missing source would open a gate that was closed.
+    // A mount that creates a missing source would reopen a closed gate.
     let is_gated = items(&host["Mounts"]).iter().any(|mount| {
         mount["Type"] == "bind"
             && Path::new(text(&mount["Target"])).starts_with(GATE_MOUNT)

@@ -1,4 +1,4 @@
-//! Describes a container or a Compose project that runs on this host. The engine is left as it was.
+//! Describes a container or Compose project that is running on this host, without changing anything in the engine.
 
 use std::time::Duration;
 
@@ -35,13 +35,12 @@ use crate::workload::docker::{
     obstacles::{COMPOSE_WARNING, Findings as _, HAS_MOUNTS, NETWORK, SETTING_DROPPED, TOO_LARGE, container},
 };
 
-/// How long the engine may compare a container's files with its image. Some storage drivers read every file for it.
+/// The timeout for diffing a container's files against its image. Some storage drivers read every file to do this.
 const CHANGES_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Nothing if the engine has no such container or project.
+/// Describes a container or project, or returns `None` if it does not exist.
 ///
-/// # Errors
-/// Those of the engine.
+/// # Errors Fails if the engine fails.
 pub async fn describe(client: &Client, tool: &Tool, query: OriginalQuery) -> Result<Option<Description>, EngineError> {
     let (OriginalQuery::Any(name) | OriginalQuery::Container(name) | OriginalQuery::Project(name)) = &query;
     if !is_engine_name(name) {
@@ -55,7 +54,7 @@ pub async fn describe(client: &Client, tool: &Tool, query: OriginalQuery) -> Res
         listed = items(&client.get(&format!("/containers/json?all=1&{filter}")).await?).to_vec();
         listed.retain(|container| container["Labels"][COMPOSE_RUN] != "True");
     }
-    // What is left of a stopped project does not hide a container.
+    // The leftovers of a stopped project must not shadow a container with the same name.
     if !matches!(query, OriginalQuery::Project(_))
         && !listed.iter().any(|container| container["State"] == "running")
         && let Some(container) = named(client, name).await?
@@ -68,8 +67,8 @@ pub async fn describe(client: &Client, tool: &Tool, query: OriginalQuery) -> Res
     project(client, tool, name, &listed, is_podman).await.map(guarded).map(Some)
 }
 
-/// Adds an obstacle to a description with mounts, because a command of an earlier release would adopt the definition
-/// without them. Later commands ignore this obstacle if there is a definition.
+/// Adds an obstacle to a description that has mounts, because the CLI of an earlier release would adopt the definition
+/// without them. Newer CLIs ignore this obstacle if there is a definition.
 fn guarded(mut found: Description) -> Description {
     if found.definition.is_some() && !found.mounted.mounts.is_empty() {
         let message = format!("{} has mounts, which this release of the command cannot adopt", found.name);
@@ -78,8 +77,8 @@ fn guarded(mut found: Description) -> Description {
     found
 }
 
-/// Finds the container with this name, or with an id of which this is at least the short form. The engine matches any
-/// prefix of an id, and a name such as `db` or `cafe` may be the prefix of another container's.
+/// Finds a container by name, or by an ID prefix that is at least as long as a short ID. The engine matches any ID
+/// prefix, and a name such as `db` or `cafe` could be a prefix of another container's ID.
 async fn named(client: &Client, name: &str) -> Result<Option<Value>, EngineError> {
     let is_meant = |container: &Value| {
         text(&container["Name"]).trim_start_matches('/') == name
@@ -194,7 +193,7 @@ async fn complete(client: &Client, mut container: Value) -> Result<Member, Engin
     Ok(Member { container, image, changes })
 }
 
-/// Nothing if the engine lacks the image, and null if it refuses to show the image's settings.
+/// Returns an image's `Config`. The result is `None` if the image is missing, and null if the engine cannot inspect it.
 async fn image_config(client: &Client, id: &str) -> Result<Option<Value>, EngineError> {
     match inspect_image(client, id).await {
         Ok(image) => Ok(image.map(|image| image["Config"].clone())),
@@ -203,9 +202,9 @@ async fn image_config(client: &Client, id: &str) -> Result<Option<Value>, Engine
     }
 }
 
-/// The id of an image that has the manifest from which a container was created. In the containerd store an id also
-/// covers the record of the image's build. So a build that changes nothing replaces the id, while Compose keeps the
-/// container.
+/// Finds the ID of an image that has the same manifest as the one that a container was created from. In the containerd
+/// store, the ID also covers the build record. A rebuild without changes therefore produces a new ID, while Compose
+/// keeps the container.
 async fn rebuilt_image(client: &Client, container: &Value) -> Result<Option<String>, EngineError> {
     let Some(digest) = container["ImageManifestDescriptor"]["digest"].as_str() else { return Ok(None) };
     let images = client.get("/images/json?manifests=1").await?;

@@ -1,5 +1,5 @@
-//! Whether a host could publish a workload's ports. An engine finds out only at a start, when the workload has been
-//! added or its data has moved.
+//! Checks in advance whether a host can publish a workload's ports. The engine only detects a conflict at container
+//! start, after the workload was added or its data has moved.
 
 use std::{
     io::ErrorKind,
@@ -22,16 +22,16 @@ use crate::workload::docker::{
     names::WORKLOAD,
 };
 
-/// How long an engine gets to free the ports of a replica that has just moved away.
+/// How long to wait for the engine to release the ports of a replica that has just moved away.
 const RELEASE_WAIT: Duration = Duration::from_secs(2);
 
-/// Nothing where the engine chooses the port.
+/// Parses a published address, or returns `None` if the engine chooses the port.
 pub(super) fn address(ip: &Value, port: &Value) -> Option<SocketAddr> {
     let port = text(port).parse().ok().or_else(|| port.as_u64()?.try_into().ok()).filter(|port| *port != 0)?;
     Some(SocketAddr::new(text(ip).parse().unwrap_or(IpAddr::V4(Ipv4Addr::UNSPECIFIED)), port))
 }
 
-/// Each with whether it is for UDP.
+/// Returns the published addresses. The flag is `true` for UDP.
 pub(super) fn published(contents: &Contents) -> Vec<(SocketAddr, bool)> {
     match contents {
         Contents::Project(project) => {
@@ -50,7 +50,8 @@ pub(super) fn published(contents: &Contents) -> Vec<(SocketAddr, bool)> {
     }
 }
 
-/// Why an address cannot be bound, and what to do. The socket never listens, so it takes no connection from anybody.
+/// Tries to bind an address, and returns a reason and a hint on failure. The socket never listens, so it cannot steal
+/// connections.
 fn try_bind(address: SocketAddr, is_udp: bool) -> Option<(&'static str, &'static str)> {
     let socket =
         Socket::new(Domain::for_address(address), if is_udp { Type::DGRAM } else { Type::STREAM }, None).ok()?;
@@ -67,7 +68,8 @@ fn obstacle(&(address, is_udp): &(SocketAddr, bool)) -> Option<String> {
     Some(format!("this host could not publish {address}, since {why}. {step}, or change the workload's ports"))
 }
 
-/// The addresses that a workload could not publish, each with the reason. Those of its own containers do not count.
+/// Returns the addresses that a workload cannot publish, with a reason for each. Ports that its own containers hold are
+/// ignored.
 pub(crate) async fn find_busy(
     client: &Client,
     workload: &Name,

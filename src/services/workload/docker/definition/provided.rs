@@ -1,5 +1,5 @@
-//! Finds the `host` mounts and external networks that a standby has lost. No container uses them there, so a prune
-//! removes them long after the trial has passed.
+//! Finds `host` mounts and external networks that have disappeared from a standby. No container uses them there, so a
+//! prune can remove them long after the dry run passed.
 
 use std::{path::Path, time::Duration};
 
@@ -16,13 +16,14 @@ use crate::workload::docker::{
     mounts::{request::has_volume, unmounted},
 };
 
-/// How long a look at a path may take. One at a network share may never end.
+/// The timeout for checking a path. On a network share, the check may hang forever.
 const LOOK_MAX: Duration = Duration::from_secs(5);
 
-/// A look that hangs keeps its thread, so only so many run at once.
+/// Limits concurrent path checks, because each hung check ties up a thread.
 static LOOKS: Semaphore = Semaphore::const_new(8);
 
-/// The names of what seems to be missing. Only a trial decides, because the engine may see other paths than the node.
+/// Lists the sources and networks that appear to be missing. Only a dry run is conclusive, because the engine may see
+/// different paths than the node.
 pub(crate) async fn find_missing(client: &Client, plan: &ContainerPlan) -> Result<Vec<String>, EngineError> {
     let mut missing = Vec::new();
     if !plan.data.is_standby {
@@ -42,7 +43,7 @@ pub(crate) async fn find_missing(client: &Client, plan: &ContainerPlan) -> Resul
         }
     }
     for (name, bridge) in shared_networks(plan) {
-        // A host creates a network itself if it has the settings.
+        // A host creates the network itself if the definition has its settings.
         if bridge.is_none() && !has_network(client, &name).await? {
             missing.push(name);
         }
@@ -58,7 +59,7 @@ fn shared_networks(plan: &ContainerPlan) -> Networks {
     }
 }
 
-/// A path that cannot be looked at in time counts as present.
+/// Returns whether a path is missing. A path that cannot be checked in time counts as present.
 async fn is_path_missing(path: String) -> bool {
     let Ok(permit) = LOOKS.try_acquire() else { return false };
     let look = spawn_blocking(move || {

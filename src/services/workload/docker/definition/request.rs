@@ -1,4 +1,4 @@
-//! The requests that create a single container, and whether the engine has made what they ask for.
+//! Builds the engine requests that create a single container, and detects settings that the engine ignored.
 
 use postroad_actors::ports::engine::EngineError;
 use postroad_cluster::workload::{container::ONLY_SERVICE, record::Limits};
@@ -14,10 +14,10 @@ use crate::workload::docker::{
     names::{COMPOSE_PROJECT, COMPOSE_SERVICE, GATE_MOUNT, ONE_OFF, OWNER},
 };
 
-/// The kernel's period for CPU time, in microseconds.
+/// The CPU bandwidth period, in microseconds.
 const CPU_PERIOD: u64 = 100_000;
 
-/// The body of `POST /containers/create`. API 1.41 takes only the first network there.
+/// Builds the body of `POST /containers/create`. It includes only the first network, because API 1.41 accepts no more.
 pub(super) fn container(cloned: &Cloned, setup: &Setup<'_>, image_user: &str) -> Result<Value, EngineError> {
     let program = &setup.plan.program;
     let mut config = cloned.config.clone();
@@ -52,7 +52,7 @@ pub(super) fn container(cloned: &Cloned, setup: &Setup<'_>, image_user: &str) ->
     }
 
     let labels = object_at(&mut config, "Labels");
-    // A container inherits its image's labels, and an image that Compose has built names a project.
+    // Clear these labels, because a container inherits its image's labels and a Compose-built image names a project.
     labels.extend([COMPOSE_PROJECT, COMPOSE_SERVICE, ONE_OFF].map(|key| (key.to_owned(), json!(""))));
     setup.add_labels(labels);
     if !setup.publishes() {
@@ -69,7 +69,7 @@ pub(super) fn container(cloned: &Cloned, setup: &Setup<'_>, image_user: &str) ->
     host.insert("RestartPolicy".to_owned(), json!({ "Name": "no" }));
     if let Some(gate) = setup.gate {
         host.insert("CgroupParent".to_owned(), json!(gate.cgroup_parent));
-        // The engine would create a source in `Binds` that is missing, and so open a gate that was closed.
+        // Use `Mounts`, because the engine creates a missing source in `Binds`, which would reopen a closed gate.
         let mount = json!({ "Type": "bind", "Source": gate.directory, "Target": GATE_MOUNT, "ReadOnly": true });
         list_at(&mut host, "Mounts").push(mount);
     }
@@ -84,7 +84,8 @@ pub(super) fn container(cloned: &Cloned, setup: &Setup<'_>, image_user: &str) ->
     Ok(config.into())
 }
 
-/// A fixed address is kept only in the original's place, so that no two containers share it.
+/// Builds a network endpoint. Only a clone that replaces the original keeps a static address, so that no two containers
+/// share it.
 pub(super) fn endpoint(cloned: &Cloned, setup: &Setup<'_>, network: &str, aliases: &[String]) -> Value {
     match cloned.addresses.get(network) {
         Some(address) if setup.plan.has_original && setup.publishes() => {
@@ -94,14 +95,15 @@ pub(super) fn endpoint(cloned: &Cloned, setup: &Setup<'_>, network: &str, aliase
     }
 }
 
-/// A workload's limits replace those of its definition.
+/// Applies the workload's limits, which override those in the definition.
 fn limit(host: &mut Object, limits: Limits) {
     if let Some(bytes) = limits.memory_bytes {
-        // The second counts memory and swap together, so the replica does not swap at its limit.
+        // `MemorySwap` is memory plus swap, so setting both keeps the replica from swapping at its limit.
         host.extend(["Memory", "MemorySwap"].map(|key| (key.to_owned(), json!(bytes))));
     }
     if let Some(percent) = limits.cpu_percent {
-        // The engine refuses a quota beside `NanoCpus`, and refuses `NanoCpus` on a host that has fewer cores.
+        // The engine rejects a quota in combination with `NanoCpus`, and rejects `NanoCpus` above the host's core
+        // count.
         host.remove("NanoCpus");
         host.insert("CpuPeriod".to_owned(), json!(CPU_PERIOD));
         host.insert("CpuQuota".to_owned(), json!(u64::from(percent) * CPU_PERIOD / 100));
@@ -111,7 +113,8 @@ fn limit(host: &mut Object, limits: Limits) {
     }
 }
 
-/// The body of `POST /networks/create`. Other workloads may come to share the network, so it belongs to no replica.
+/// Builds the body of `POST /networks/create`. The network belongs to no replica, because other workloads may share it
+/// later.
 pub(super) fn network(name: &str, bridge: &Bridge, setup: &Setup<'_>) -> Value {
     json!({
         "Name": name,
@@ -125,7 +128,8 @@ pub(super) fn network(name: &str, bridge: &Bridge, setup: &Setup<'_>) -> Value {
     })
 }
 
-/// The settings of a request that the created container lacks. An engine ignores those that are newer than itself.
+/// Returns the requested settings that are missing from the created container. An engine ignores settings that it does
+/// not know.
 pub(super) fn ignored(request: &Value, created: &Value) -> Vec<String> {
     let parts = [
         (&request["HostConfig"], &created["HostConfig"]),

@@ -1,4 +1,4 @@
-//! What every container of a replica gets, whatever its definition says.
+//! The settings that every container of a replica gets, regardless of its definition.
 
 use std::collections::BTreeMap;
 
@@ -24,26 +24,27 @@ use crate::workload::{
     message::EPOCH_VARIABLE,
 };
 
-/// The directory of the gate that holds the workload's secret files.
+/// The gate subdirectory that holds the workload's secret files.
 pub(crate) const SECRETS: &str = "secrets";
 
-/// The containers of one epoch.
+/// Everything that is needed to create the containers of one epoch.
 #[derive(Clone, Debug)]
 pub struct Setup<'a> {
     /// The name of the container, or of the project.
     pub name: String,
     pub labels: BTreeMap<String, String>,
     pub epoch: Epoch,
-    /// Without one the containers are not fenced, and must never be started.
+    /// Containers without a gate are not fenced, and must never be started.
     pub gate: Option<&'a Gate>,
     pub plan: &'a ContainerPlan,
-    /// The name under which the engine has the image of each service.
+    /// The engine's name for each service's image.
     pub images: &'a BTreeMap<String, String>,
     pub info: &'a EngineInfo,
 }
 
-/// Whether the definition's ports are published (AV-4). A deployment publishes none, since its two slots could not
-/// share a port. An adopted container publishes them wherever its data is, and a project has recorded whether it does.
+/// Returns whether the definition's ports are published (AV-4). A deployment publishes none, because its two slots
+/// cannot share a port. An adopted container publishes its ports on whichever host has its data. For a project, the
+/// workload's record decides.
 pub(super) fn publishes(plan: &ContainerPlan) -> bool {
     let kind = plan.program.workload_kind();
     let containers = plan.program.containers.as_ref();
@@ -53,7 +54,8 @@ pub(super) fn publishes(plan: &ContainerPlan) -> bool {
 }
 
 impl Setup<'_> {
-    /// The definition, unless it asks for something that no replica may have. A plain image has an empty one.
+    /// Decodes the definition, and rejects it if it requests something that no replica may have. A plain image has an
+    /// empty definition.
     pub(crate) fn contents(&self) -> Result<Contents, EngineError> {
         let mut contents = match &self.plan.definition {
             Some(definition) => Contents::decode(definition).map_err(EngineError::refused)?,
@@ -87,9 +89,9 @@ impl Setup<'_> {
         publishes(self.plan)
     }
 
-    /// The host name of a service that has data and sets none. Docker keeps a container, and so its name, through crashes
-    /// and reboots, and some message brokers find their data by that name. It is the original's if there is one, on
-    /// every host.
+    /// Returns a stable hostname for a service that has data and does not set a hostname. Docker keeps a container and
+    /// its hostname across crashes and reboots, and some message brokers locate their data by hostname. If there is an
+    /// original, its hostname is used on every host.
     pub(crate) fn lasting_host_name(&self, service: &str, network_mode: &str, uts_mode: &str) -> Option<String> {
         let mut mounts = self.plan.program.containers.iter().flat_map(|containers| &containers.mounts);
         let has_data = mounts.any(|mount| mount.service == service && mount.kind == MountKind::Data);
@@ -102,12 +104,12 @@ impl Setup<'_> {
         (has_data && !is_shared).then(|| id.unwrap_or_else(made).chars().take(SHORT_ID).collect())
     }
 
-    /// The secrets that a service gets: those of all services, and its own.
+    /// Returns the secrets for a service: those that all services share, and its own.
     pub(crate) fn secrets(&self, service: &str) -> Vec<&ReplicaSecret> {
         self.plan.secrets.iter().filter(|secret| secret.service.as_deref().is_none_or(|only| only == service)).collect()
     }
 
-    /// The variables of a service that override those of the definition and of the image.
+    /// Returns the environment variables for a service. They override those of the definition and the image.
     pub(crate) fn environment(&self, service: &str) -> Result<BTreeMap<String, String>, EngineError> {
         let mut environment = self.plan.program.environment.clone();
         let secrets = self.secrets(service);
@@ -125,8 +127,8 @@ impl Setup<'_> {
         Ok(environment)
     }
 
-    /// Adds the names of the links to a list of extra hosts, in place of any entries for the same names. A container in
-    /// the network of its host or of another container has that one's names.
+    /// Adds the link names to a list of extra hosts, replacing existing entries with the same names. A container that
+    /// shares the network of the host or of another container is skipped, because it shares their hosts file.
     pub(crate) fn add_hosts(&self, settings: &mut Object, key: &str, network_mode: &str) {
         let links = self.plan.hosts.iter().map(|(name, address)| (name.as_str(), address));
         let aliases = self.plan.aliases.iter().map(|(name, address)| (name.as_str(), address));
@@ -145,7 +147,7 @@ impl Setup<'_> {
         labels.extend(self.labels.iter().map(|(key, value)| (key.clone(), value.as_str().into())));
     }
 
-    /// Whether something with these labels was created for this replica.
+    /// Returns whether an object with these labels was created for this replica.
     pub(crate) fn owns(&self, labels: &Value) -> bool {
         self.labels.iter().all(|(key, value)| labels[key] == value.as_str())
     }

@@ -1,12 +1,13 @@
-//! Reserves the subnets that definitions have fixed, so that the engine does not choose them for other networks.
+//! Reserves the fixed subnets of definitions, so that the engine does not allocate them to other networks.
 
 use postroad_actors::ports::engine::ContainerPlan;
 
 use super::contents::{Contents, Networks};
 use crate::workload::docker::obstacles::stored;
 
-/// The networks with a fixed subnet in the definitions that the host prepares, each by itself. They are created before
-/// any other network: the engine then avoids them, and still chooses from its own pools and around the host's routes.
+/// Returns the fixed-subnet networks of all definitions that this host is preparing, one network per entry. They are
+/// created before any other network. The engine then avoids these subnets, but still allocates from its own pools and
+/// avoids the host's routes.
 pub(crate) fn fixed(plan: &ContainerPlan) -> Vec<Networks> {
     let mut all = Networks::new();
     let decoded = plan.neighbors.iter().filter_map(|definition| Contents::decode(definition).ok());

@@ -1,4 +1,5 @@
-//! Definitions, findings and requests, from recorded answers of real engines. Both recordings are of:
+//! Tests definitions, findings and requests against recorded responses from real engines. Both recordings describe
+//! this container:
 //!
 //! ```text
 //! docker run -d --name web --init --restart always -e COLOR=blue -e PASSWORD=hush -p 8081:8080 --network back \
@@ -34,7 +35,7 @@ use crate::workload::docker::names::Names;
 const OLD: &str = include_str!("../../../../../tests/cases/containers/docker-20.10.json");
 const NEW: &str = include_str!("../../../../../tests/cases/containers/docker-28.json");
 
-/// What a [`Setup`] borrows.
+/// The data that a [`Setup`] borrows.
 pub(crate) struct Replica {
     pub(crate) plan: ContainerPlan,
     pub(crate) gate: Option<Gate>,
@@ -77,7 +78,7 @@ pub(crate) fn set(value: &mut Value, path: &str, new: Value) {
     *path.split('/').skip(1).fold(value, |value, key| &mut value[key]) = new;
 }
 
-/// The findings, one a line.
+/// Formats findings, one per line.
 pub(crate) fn lines(findings: &[Obstacle]) -> String {
     findings.iter().map(|it| format!("{}: {}. {}", it.code, it.message, it.hint)).collect::<Vec<_>>().join("\n")
 }
