@@ -1,4 +1,4 @@
-//! Reading an answer as a type of this release, whichever release the node runs.
+//! Deserializes API responses into this release's types, even if the node runs a different release.
 
 use std::{cell::RefCell, collections::BTreeSet};
 
@@ -7,18 +7,18 @@ use serde::de::DeserializeOwned;
 use serde_json::Value;
 
 thread_local! {
-    /// The values in answers that this release does not know, and that the command's text therefore lacks.
+    /// Values in responses that this release does not recognize. The command's text output omits them.
     static UNKNOWN_VALUES: RefCell<BTreeSet<String>> = const { RefCell::new(BTreeSet::new()) };
 }
 
-/// An answer as a type, without what a newer node has added.
+/// Deserializes a response, ignoring anything that a newer node added.
 pub fn read<T: DeserializeOwned>(output: &Output) -> Result<T, Failure> {
     let (read, unknown) = tolerant::read(&output.data).map_err(|error| malformed(&error, &output.data))?;
     note(unknown.values);
     Ok(read)
 }
 
-/// The answer to a request, as the type of its endpoint.
+/// Deserializes a response into the response type of the request's endpoint.
 pub fn read_for<A: DeserializeOwned>(_: &Request<A>, output: &Output) -> Result<A, Failure> {
     read(output)
 }
@@ -33,13 +33,14 @@ fn note(unknown_values: BTreeSet<String>) {
     UNKNOWN_VALUES.with_borrow_mut(|values| values.extend(unknown_values));
 }
 
-/// A warning if [`read`] has met unknown values since the last call.
+/// Returns a warning if [`read`] encountered unknown values since the last call.
 pub fn unknown_values() -> Option<String> {
     let values = Vec::from_iter(UNKNOWN_VALUES.take()).join(", ");
     (!values.is_empty()).then(|| format!("the node is newer than this command, so the output leaves out: {values}"))
 }
 
-/// An answer whose `spec` is to be changed and sent back as a whole, which would delete what this release does not know.
+/// Deserializes a response for a read-modify-write of its `spec`. Fails if the spec has fields or values that this
+/// release does not know, because writing it back would delete them.
 pub fn read_to_change<T: DeserializeOwned, Spec: DeserializeOwned>(output: &Output) -> Result<T, Failure> {
     let unknown = tolerant::read::<Spec>(&output.data["spec"]).map(|(_, unknown)| unknown).unwrap_or_default();
     let lost = unknown.fields.into_iter().chain(unknown.values).collect::<Vec<_>>().join(", ");
@@ -53,7 +54,7 @@ pub fn read_to_change<T: DeserializeOwned, Spec: DeserializeOwned>(output: &Outp
     read(output)
 }
 
-/// An answer with the texts of its `spec` as they are stored. They may not be printable.
+/// Replaces the sanitized `spec` in a response with the spec exactly as stored. Its strings may not be safe to print.
 #[doc(hidden)]
 pub fn with_exact_spec(mut output: Output) -> Output {
     let bytes = serde_json::from_value::<Vec<u8>>(output.data[EXACT_SPEC].clone());

@@ -1,4 +1,4 @@
-//! Requests to a node of any release: one request, one JSON answer.
+//! The API client. It sends requests to a node of any release and returns the JSON responses.
 
 use std::{
     path::{Path, PathBuf},
@@ -23,20 +23,20 @@ use crate::{
     ssh::Target,
 };
 
-/// An answer with its HTTP entity tag, or `None` if the answer still has the tag that the client sent.
+/// A response with its entity tag, or `None` if the tag matches the one that the client sent (304 Not Modified).
 type Tagged = Option<(Output, String)>;
 
-/// The trace of the last change that was sent through a [noting](Client::noting) client. Clones share one value.
+/// The trace ID of the last change sent by a client created with [`Client::noting`]. Clones share the same value.
 #[derive(Clone, Debug, Default)]
 pub struct LastChange(Arc<Mutex<Option<TraceId>>>);
 
 impl LastChange {
-    /// The trace, if there was a change.
+    /// Returns the trace ID, or `None` if no change was sent.
     pub fn trace(&self) -> Option<TraceId> {
         *self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Keeps the trace of an answer, if it has one.
+    /// Records the response's trace ID, if it has one.
     pub fn note(&self, output: &Output) {
         if output.trace.is_some() {
             *self.0.lock().unwrap_or_else(PoisonError::into_inner) = output.trace;
@@ -44,7 +44,7 @@ impl LastChange {
     }
 }
 
-/// The connection to a node.
+/// A client for a node's API, over a Unix socket or ssh.
 #[derive(Clone, Debug)]
 pub struct Client {
     connector: Connector,
@@ -52,19 +52,20 @@ pub struct Client {
 }
 
 impl Client {
-    /// A client of the node behind `socket`. If no node runs there, the error suggests the command `start`.
+    /// Creates a client for the node that listens on `socket`. If no node is running, the error suggests the command
+    /// `start`.
     pub const fn new(socket: PathBuf, start: String) -> Self {
         Self { connector: Connector::Socket { path: socket, start, hint: None }, last_change: None }
     }
 
-    /// A client of the node on the first of these hosts that answers. Its clones share their connections.
+    /// Creates a client that uses the first of these hosts to respond. Clones share their connections.
     #[doc(hidden)]
     pub fn over_ssh(targets: Vec<Target>) -> Self {
         let remote = Remote::new(targets, &["postroad", "connect"]);
         Self { connector: Connector::Ssh(Arc::new(remote)), last_change: None }
     }
 
-    /// Makes a client over ssh remember its host in `file`: see [`Remote::remember_in`].
+    /// Makes an ssh client cache its current host in `file`. See [`Remote::remember_in`].
     #[doc(hidden)]
     pub fn remember_in(&self, file: PathBuf) {
         if let Some(remote) = self.connector.remote() {
@@ -72,26 +73,26 @@ impl Client {
         }
     }
 
-    /// A client of a socket for which there is no node to start. `hint` says what to do instead.
+    /// Creates a client for a socket that has no node to start. If connecting fails, the error shows `hint` instead.
     #[doc(hidden)]
     pub const fn without_node(socket: PathBuf, hint: String) -> Self {
         let connector = Connector::Socket { path: socket, start: String::new(), hint: Some(hint) };
         Self { connector, last_change: None }
     }
 
-    /// The host that has answered last, unless the client uses a socket.
+    /// The host that responded most recently, or `None` if the client uses a local socket.
     #[doc(hidden)]
     pub fn target(&self) -> Option<&Target> {
         self.connector.remote()?.current()
     }
 
-    /// The reasons for which other hosts were skipped.
+    /// Explains why other hosts were skipped.
     #[doc(hidden)]
     pub fn skipped(&self) -> Vec<String> {
         self.connector.remote().map(Remote::skipped).unwrap_or_default()
     }
 
-    /// Opens a connection to the API, for a caller that only passes bytes on.
+    /// Opens a raw connection to the API, for callers that only proxy bytes.
     #[doc(hidden)]
     pub async fn open(&self) -> Result<tokio::net::UnixStream, Failure> {
         let (stream, login) = self.connector.connect().await?;
@@ -101,30 +102,32 @@ impl Client {
         Ok(stream)
     }
 
-    /// The same client, whose [`call`](Self::call) and [`send`](Self::send) note the trace of each change.
+    /// Makes [`call`](Self::call) and [`send`](Self::send) record the trace ID of each change in `last_change`.
     #[must_use]
     pub fn noting(self, last_change: LastChange) -> Self {
         Self { last_change: Some(last_change), ..self }
     }
 
-    /// The API's socket. It is empty for a client that goes over ssh.
+    /// The path of the API socket. It is empty for an ssh client.
     pub fn socket(&self) -> &Path {
         self.connector.socket()
     }
 
-    /// Sends a request, blocks until it is answered, and reads the answer. Async code uses [`Client::fetch`].
+    /// Sends a request, blocks until the response arrives, and deserializes it. In async code, use [`Client::fetch`].
     ///
     /// # Errors
-    /// Those of [`Client::send`], and when the answer has an unknown format.
+    ///
+    /// Fails like [`Client::send`], and also if the response has an unknown format.
     pub fn call<A: DeserializeOwned>(&self, request: Request<A>) -> Result<(A, Output), Failure> {
         let output = self.send(request)?;
         Ok((read(&output)?, output))
     }
 
-    /// Sends a request and blocks until it is answered. The output has no text for people yet.
+    /// Sends a request and blocks until the response arrives. The caller adds the human-readable text to the output.
     ///
     /// # Errors
-    /// When the node does not run, does not answer, or answers with a failure.
+    ///
+    /// Fails if the node is not running, does not respond, or returns an error.
     #[allow(clippy::needless_pass_by_value, reason = "a request is made for one call")]
     pub fn send<A>(&self, request: Request<A>) -> Result<Output, Failure> {
         self.block_on(&request.call)
@@ -141,15 +144,17 @@ impl Client {
     /// Sends a request from async code.
     ///
     /// # Errors
-    /// Those of [`Client::send`].
+    ///
+    /// See [`Client::send`].
     pub fn fetch<'a, A>(&'a self, request: &'a Request<A>) -> impl Future<Output = Result<Output, Failure>> {
         self.fetch_call(&request.call)
     }
 
-    /// Reads an answer with its tag. Returns `None` if its tag is still `known`.
+    /// Sends a conditional request and returns the response with its entity tag, or `None` if the tag is still `known`.
     ///
     /// # Errors
-    /// Those of [`Client::send`].
+    ///
+    /// See [`Client::send`].
     pub fn fetch_changed<'a, A>(
         &'a self,
         request: &'a Request<A>,
@@ -167,26 +172,30 @@ impl Client {
         self.ask(call.method, &call.address(), call.body.as_ref(), known).await
     }
 
-    /// Sends a request to any path. The output has no text for people yet.
+    /// Sends a request to an arbitrary path. The caller adds the human-readable text to the output.
     ///
     /// # Errors
-    /// Those of [`Client::send`].
+    ///
+    /// See [`Client::send`].
     pub async fn request(&self, method: Method, path: &str, body: Option<&Value>) -> Result<Output, Failure> {
         let answer = self.ask(method.as_str(), path, body, "").await?;
         Ok(without_tag(answer))
     }
 
-    /// Reads the page at any path with its tag. Returns `None` if its tag is still `known`.
+    /// Sends a conditional GET to an arbitrary path. Returns the response with its entity tag, or `None` if the tag is
+    /// still `known`.
     ///
     /// # Errors
-    /// Those of [`Client::send`].
+    ///
+    /// See [`Client::send`].
     pub async fn changed(&self, path: &str, known: &str) -> Result<Option<(Output, String)>, Failure> {
         self.ask("GET", path, None, known).await
     }
 
-    /// Asks a node of any release. A field that was renamed is in the answer under both its old and its new name.
+    /// Sends a request to a node of any release. Renamed fields appear in the response under both their old and new
+    /// names.
     async fn ask(&self, method: &str, path: &str, body: Option<&Value>, known: &str) -> Result<Tagged, Failure> {
-        // Over ssh, the request goes on to the next host if this one is no control node.
+        // Over ssh, retry on the next host if this host is not a control node.
         let mut asked = Vec::new();
         let mut answer = loop {
             match exchange(&self.connector, method, path, body, known).await {
@@ -194,7 +203,7 @@ impl Client {
                 answer => break answer,
             }
         };
-        // An older node may know the route only under its earlier address.
+        // An older node may only know this route by its old path.
         if let Err(failure) = &answer
             && let Some(old_address) = compat::old_address(method, path, failure)
         {
@@ -206,7 +215,7 @@ impl Client {
                 compat::add_new_names(path, &mut output.data);
                 compat::add_old_names(path, &mut output.data, None);
             }
-            // Releases never drop a route or a field of a request. So a node that does not know ours must be older.
+            // Releases never remove routes or request fields, so a node that does not recognize the request is older.
             Err(failure) if compat::is_unknown_request(failure) && endpoint::exists(method, path) => {
                 *failure = too_old(failure);
             }
@@ -215,14 +224,14 @@ impl Client {
         answer
     }
 
-    /// Sends a request, and returns its connection, which then speaks `protocol`.
+    /// Sends an HTTP upgrade request and returns the connection, which then uses `protocol`.
     #[doc(hidden)]
     pub async fn upgrade<A>(
         &self,
         request: &Request<A>,
         protocol: &str,
     ) -> Result<impl AsyncRead + AsyncWrite + Unpin + use<A>, Failure> {
-        // Over ssh, the request goes on to the next host if this one is no control node.
+        // Over ssh, retry on the next host if this host is not a control node.
         let mut asked = Vec::new();
         let upgraded = loop {
             match upgrade(&self.connector, &request.call, protocol).await {
@@ -243,10 +252,11 @@ fn too_old(unknown: &Failure) -> Failure {
         .hint("Upgrade the node, or use the same release of postroad as the node")
 }
 
-/// A runtime on this thread, for code that sends requests and ends.
+/// Creates a single-threaded runtime for short-lived code that sends requests.
 ///
 /// # Errors
-/// When the operating system cannot provide one.
+///
+/// Fails if the operating system cannot provide the resources for a runtime.
 pub fn runtime() -> Result<Runtime, Failure> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     runtime.map_err(|error| Failure::failed("NO_RUNTIME", format!("could not start the command's runtime: {error}")))

@@ -1,4 +1,4 @@
-//! How a client reaches a node. The rest of the client sees only a stream of bytes, whichever way it takes.
+//! Connects to a node over a Unix socket or ssh. Either way, the rest of the client only sees a byte stream.
 
 use std::{
     io::{self, ErrorKind},
@@ -11,23 +11,23 @@ use tokio::net::UnixStream;
 
 use crate::remote::{Login, Remote};
 
-/// A way to a node.
+/// The transport used to reach a node.
 #[derive(Clone, Debug)]
 pub(crate) enum Connector {
     /// The Unix socket of a node on this host.
     Socket {
         path: PathBuf,
-        /// The command that starts the node, for the hint when it does not run.
+        /// The command that starts the node. It is shown as a hint if the node is not running.
         start: String,
-        /// The hint to give instead, if there is no node to start.
+        /// The hint to show instead if there is no node to start.
         hint: Option<String>,
     },
-    /// Other hosts, over ssh.
+    /// Remote hosts, reached over ssh.
     Ssh(Arc<Remote>),
 }
 
 impl Connector {
-    /// Opens a connection for one request. Over ssh, it also returns the process that carries the connection.
+    /// Opens a connection for one request. Over ssh, also returns the process that carries the connection.
     pub(crate) async fn connect(&self) -> Result<(UnixStream, Option<Login>), Failure> {
         match self {
             Self::Socket { path, start, hint } => match connect_socket(path).await {
@@ -44,7 +44,7 @@ impl Connector {
         }
     }
 
-    /// The socket or the host that a connection leads to, for an error message.
+    /// Describes the connection's socket or host for an error message.
     pub(crate) fn place(&self, login: Option<&Login>) -> String {
         match self {
             Self::Socket { path, .. } => path.display().to_string(),
@@ -55,7 +55,7 @@ impl Connector {
         }
     }
 
-    /// Whether another host is to be asked: see [`Remote::passes_on`].
+    /// Whether to retry the request on another host. See [`Remote::passes_on`].
     pub(crate) fn passes_on(&self, failure: &Failure, asked: &mut Vec<usize>) -> bool {
         self.remote().is_some_and(|remote| remote.passes_on(failure, asked))
     }
@@ -67,7 +67,7 @@ impl Connector {
         }
     }
 
-    /// The API's socket, if the node is on this host.
+    /// The path of the API socket, or an empty path for ssh.
     pub(crate) fn socket(&self) -> &Path {
         match self {
             Self::Socket { path, .. } => path,
@@ -77,8 +77,8 @@ impl Connector {
 }
 
 async fn connect_socket(path: &Path) -> io::Result<UnixStream> {
-    // The path may be too long for a socket's address. On Linux, the descriptor of its directory gives it a shorter
-    // one.
+    // The path may be too long for a socket address. On Linux, going through the directory's file descriptor gives a
+    // shorter path.
     #[cfg(target_os = "linux")]
     if let (Some(parent), Some(name)) = (path.parent(), path.file_name())
         && std::os::unix::net::SocketAddr::from_pathname(path).is_err()
@@ -90,7 +90,7 @@ async fn connect_socket(path: &Path) -> io::Result<UnixStream> {
     UnixStream::connect(path).await
 }
 
-/// Explains why the socket took no connection.
+/// Explains why connecting to the socket failed.
 fn connect_failure(socket: &Path, hint: String, error: &io::Error) -> Failure {
     let socket = socket.display();
     let message = match error.kind() {

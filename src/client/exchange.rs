@@ -1,4 +1,4 @@
-//! One HTTP request to a node, and its answer.
+//! Performs a single HTTP request to a node, with timeouts and with retries on other hosts.
 
 use std::{fmt::Display, time::Duration};
 
@@ -21,10 +21,10 @@ use crate::{
     remote::{self, USER_HEADER},
 };
 
-/// How long a command waits: a little longer than the node does, so that the node's own error arrives.
+/// The request timeout. It is slightly longer than the node's, so that the client receives the node's timeout error.
 const TIMEOUT: Duration = Duration::from_secs(request::TIMEOUT.as_secs() + 5);
 
-/// Sends a request. Returns the answer with its tag, or nothing if `known` is still its tag.
+/// Sends a request. Returns the response with its entity tag, or `None` if the tag is still `known`.
 pub(crate) async fn exchange(
     connector: &Connector,
     method: &str,
@@ -34,7 +34,7 @@ pub(crate) async fn exchange(
 ) -> Result<Option<(Output, String)>, Failure> {
     let user = user(connector);
     let known = [(header::IF_NONE_MATCH, known), (HeaderName::from_static(USER_HEADER), user.as_str())];
-    // Only a read is repeated, once for each host. A change without an answer may have been made.
+    // Only reads are retried, once per host. A write may have been applied even though no response arrived.
     let mut repeats = connector.remote().filter(|_| method == "GET").map_or(0, |remote| remote.targets().len());
     let response = loop {
         let (mut stream, login) = connector.connect().await?;
@@ -78,7 +78,7 @@ pub(crate) async fn exchange(
     Ok(Some((answer?, tag)))
 }
 
-/// Sends a request whose success turns its connection into a stream of another protocol.
+/// Sends an HTTP upgrade request. On success, the connection switches to `protocol`.
 pub(crate) async fn upgrade(connector: &Connector, call: &Call, protocol: &str) -> Result<Upgraded, Failure> {
     let user = user(connector);
     let headers =
@@ -103,12 +103,12 @@ async fn switch(stream: UnixStream, request: Request<Full<Bytes>>, place: &str) 
     Err(Failure::failed("ANSWER_MALFORMED", "the node has answered without a stream"))
 }
 
-/// Who asks, if the request goes over ssh.
+/// The identity of the user to send with a request over ssh. It is empty for local requests.
 fn user(connector: &Connector) -> String {
     connector.remote().map(|_| remote::user()).unwrap_or_default()
 }
 
-/// Headers without a value are left out.
+/// Builds a request, omitting headers that have an empty value.
 fn request(
     method: &str,
     address: &str,

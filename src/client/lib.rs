@@ -1,15 +1,15 @@
-//! The operator's side of the API: it reaches a node, sends requests, and plans changes. The commands use it, and do
-//! all the printing themselves.
+//! The client side of the API. It connects to a node, sends requests and plans changes. The commands are built on it,
+//! and do all the printing themselves.
 //!
-//! Start with [`Client`], which sends the requests of [`postroad_api::endpoint`].
+//! Start with [`Client`], which sends the requests defined in [`postroad_api::endpoint`].
 //!
-//! | what | where |
+//! | Responsibility | Modules |
 //! |---|---|
-//! | how a node is reached, on this host or over ssh | `connect`, `remote`, `ssh` |
-//! | one HTTP request and its answer | `exchange` |
-//! | how an answer is read, whichever release the node runs | [`answer`] |
-//! | the options of workloads, links, balancers and health servers, as one table for each | `options` |
-//! | the steps that lead from what is present to what is wanted | `plan` |
+//! | Connecting to a node, locally or over ssh | `connect`, `remote`, `ssh` |
+//! | Performing one HTTP request | `exchange` |
+//! | Deserializing responses from any release | [`answer`] |
+//! | The option tables for workloads, links, balancers and health-checked servers | `options` |
+//! | Planning the steps from the current state to the desired state | `plan` |
 
 pub use self::client::{Client, LastChange, runtime};
 

@@ -1,5 +1,5 @@
-//! The options of each resource, as one table of [`Field`]s, and what follows from such a table: changes, the export,
-//! the difference, the undo and the lines of `show`. Values are texts, written as on the command line.
+//! Declarative option tables for resources. Each resource has one table of [`Field`]s, which drives applying changes,
+//! exports, diffs, undo commands and the output of `show`. Values are strings in command-line syntax.
 
 pub mod balancer;
 mod field;
@@ -19,7 +19,7 @@ pub use self::field::{
     Section, SectionValues, Set, Show,
 };
 
-/// The flags that a command or a file has given, with their values.
+/// The flags and values provided on the command line or in a file.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Given {
     texts: Vec<(String, String)>,
@@ -27,7 +27,7 @@ pub struct Given {
 }
 
 impl Given {
-    /// Adds a value of a flag. A switch has the empty value.
+    /// Adds a value for a flag. A switch has an empty value.
     pub fn push(&mut self, flag: &str, value: String) {
         self.texts.push((flag.to_owned(), value));
     }
@@ -54,17 +54,17 @@ impl Given {
         self.texts.iter().filter(|(name, _)| name == flag).map(|(_, value)| value.as_str()).collect()
     }
 
-    /// The same for a flag of [`Kind::Paths`].
+    /// The values of a [`Kind::Paths`] flag, in the order in which they were given.
     pub fn paths(&self, flag: &str) -> Vec<&Path> {
         self.paths.iter().filter(|(name, _)| name == flag).map(|(_, path)| path.as_path()).collect()
     }
 }
 
-/// A flag with one value, as a part of a command.
+/// A command-line argument: a flag with one value.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Argument {
     pub flag: &'static str,
-    /// Nothing for a switch.
+    /// `None` for a switch.
     pub value: Option<String>,
 }
 
@@ -84,14 +84,14 @@ impl Argument {
         match self.value.as_deref() {
             None => format!(" --{flag}"),
             Some("") => format!(" --{flag}="),
-            // As a word of its own, the value would be taken for the next flag.
+            // As a separate word, the value would be parsed as the next flag.
             Some(value) if value.starts_with('-') => format!(" --{flag}={}", shell_word(value)),
             Some(value) => format!(" --{flag} {}", shell_word(value)),
         }
     }
 }
 
-/// What differs between two versions of a resource.
+/// The difference between two versions of a resource.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Difference {
     /// The values that only the earlier version has.
@@ -101,7 +101,7 @@ pub struct Difference {
 }
 
 impl<R> Field<R> {
-    /// Says what is wrong with a value.
+    /// Validates a value. The error describes the problem.
     pub fn validate(&self, value: &str) -> Result<(), String>
     where
         R: Default,
@@ -109,13 +109,13 @@ impl<R> Field<R> {
         self.check.map_or_else(|| (self.set)(&mut R::default(), value), |check| check(value))
     }
 
-    /// The arguments that give a new resource the option as this one has it.
+    /// The arguments that reproduce this option's value on a new resource.
     pub fn export(&self, resource: &R) -> Vec<Argument> {
         let argument = |value| Argument { flag: self.flag, value: (self.kind != Kind::Switch).then_some(value) };
         (self.get)(resource).into_iter().map(argument).collect()
     }
 
-    /// The values that `one` has and `other` lacks.
+    /// The values that `one` has and `other` does not.
     pub fn only_in(&self, one: &R, other: &R) -> Vec<Argument> {
         let mut values = self.export(one);
         let others = self.export(other);
@@ -123,8 +123,8 @@ impl<R> Field<R> {
         values
     }
 
-    /// The arguments that remove the values which a change has added. None is needed where setting the earlier value
-    /// again replaces the added one.
+    /// The arguments that remove the values added by a change. No argument is needed if restoring the earlier value
+    /// overwrites the added value.
     pub fn clearing(&self, before: &R, after: &R) -> Vec<Argument> {
         let earlier = (self.get)(before);
         let clear = |value: &str| match (self.clear, self.removal) {
@@ -139,22 +139,23 @@ impl<R> Field<R> {
     }
 }
 
-/// Sets the given values, in the order of the table.
+/// Sets the given values in table order.
 ///
 /// # Errors
-/// A sentence that names the first invalid value's flag.
+///
+/// Returns a message that identifies the flag with the first invalid value.
 pub fn apply<R>(fields: &[Field<R>], given: &Given, resource: &mut R) -> Result<(), String> {
     set_given(fields, given, resource)
         .map_err(|Invalid { flag, reason }| format!("the value of --{flag} is invalid: {reason}"))
 }
 
-/// A value that its option has refused.
+/// A value that its option rejected.
 struct Invalid {
     flag: &'static str,
     reason: String,
 }
 
-/// The same as [`apply`], for tables whose reasons are whole sentences.
+/// Like [`apply`], but returns the unformatted reason, for tables whose error messages are complete sentences.
 fn set_given<R>(fields: &[Field<R>], given: &Given, resource: &mut R) -> Result<(), Invalid> {
     for field in fields {
         let values = given.values(field.flag);
@@ -170,10 +171,11 @@ fn set_given<R>(fields: &[Field<R>], given: &Given, resource: &mut R) -> Result<
     Ok(())
 }
 
-/// Takes away what the given removal flags name, in the order of the table.
+/// Applies the given removal flags in table order.
 ///
 /// # Errors
-/// That of the first [`Removal::remove`] that fails.
+///
+/// Returns the error of the first [`Removal::remove`] that fails.
 pub fn remove<R>(fields: &[Field<R>], given: &Given, resource: &mut R) -> Result<(), String> {
     for removal in fields.iter().filter_map(|field| field.removal) {
         for value in given.values(removal.flag) {
@@ -183,7 +185,7 @@ pub fn remove<R>(fields: &[Field<R>], given: &Given, resource: &mut R) -> Result
     Ok(())
 }
 
-/// The arguments that describe a resource. Defaults are left out.
+/// The arguments that describe a resource, omitting defaults.
 pub fn export<R>(fields: &[Field<R>], resource: &R) -> Vec<Argument> {
     let mut arguments = Vec::new();
     for field in fields {
@@ -211,7 +213,7 @@ pub fn undo<R>(fields: &[Field<R>], before: &R, after: &R) -> Vec<Argument> {
     arguments
 }
 
-/// The lines of `show`.
+/// The lines that `show` prints for a resource.
 pub fn lines<R>(fields: &[Field<R>], resource: &R) -> Vec<Line> {
     let mut lines: Vec<Line> = Vec::new();
     for field in fields {
@@ -233,7 +235,7 @@ pub fn lines<R>(fields: &[Field<R>], resource: &R) -> Vec<Line> {
     lines
 }
 
-/// How many options these parts of a table have.
+/// The total number of options in these groups.
 const fn count<R>(groups: &[&[Field<R>]]) -> usize {
     match groups {
         [] => 0,
@@ -241,7 +243,7 @@ const fn count<R>(groups: &[&[Field<R>]]) -> usize {
     }
 }
 
-/// The parts of a table, one after the other.
+/// Concatenates groups of options into one table.
 const fn joined<R, const N: usize>(mut groups: &[&[Field<R>]]) -> [Field<R>; N] {
     let mut fields = [groups[0][0]; N];
     let mut count = 0;
@@ -262,9 +264,9 @@ fn key_of_pair(text: &str) -> &str {
     text.rsplit_once('=').map_or(text, |(name, _)| name)
 }
 
-/// A table in another order. `order` names flags, and has one `*` for all that it does not name.
+/// Reorders a table. `order` lists flags, and contains one `*` that stands for all unlisted flags.
 pub const fn arranged<R, const N: usize>(fields: &[Field<R>; N], order: &[&str]) -> [Field<R>; N] {
-    // These are `while` loops because a file's schema is a constant.
+    // These are `while` loops because file schemas are built in const context.
     let mut arranged = *fields;
     let mut count = 0;
     let mut place = 0;
@@ -289,7 +291,7 @@ const fn is_among(flag: &str, flags: &[&str]) -> bool {
     matches!(flags, [first, rest @ ..] if is_same(flag, first) || is_among(flag, rest))
 }
 
-/// Flags have no capitals, and `==` is not available in constants.
+/// Compares flags in const context, where `==` is not available. Ignoring case is harmless because flags are lowercase.
 const fn is_same(one: &str, other: &str) -> bool {
     one.eq_ignore_ascii_case(other)
 }

@@ -1,15 +1,16 @@
-//! A change is a plan: [`plan`] turns what is wanted and what is present into [`Step`]s, and [`carry_out`] sends them.
+//! Plans and executes changes. [`plan`] compares the desired state with the current state to produce [`Step`]s, and
+//! [`carry_out`] sends them.
 //!
-//! Planning sends no request, so its tests are tables of inputs and steps. Nothing here prints: a function that takes
-//! long reports its progress to a callback.
+//! Planning sends no requests, so its tests are tables of inputs and expected steps. Nothing here prints. Long-running
+//! functions report their progress to a callback.
 //!
-//! | phase | module |
+//! | Phase | Modules |
 //! |---|---|
-//! | read what is present | [`present`] |
-//! | merge a workload's flags, and pin its images | [`draft`], [`images`], [`mounts`], [`jobs`], [`failover`] |
-//! | say what a project's update changes | [`update`], `gaps` |
-//! | plan and carry out | this one |
-//! | wait until the change has taken effect | [`rollout`], [`data`], `restore`, `backups`, [`wait`], [`goal`], [`outcome`] |
+//! | Read the current state | [`present`] |
+//! | Merge a workload's flags and pin its images | [`draft`], [`images`], [`mounts`], [`jobs`], [`failover`] |
+//! | Describe an update to a Compose project | [`update`], `gaps` |
+//! | Plan and execute | This module |
+//! | Wait for the change to take effect | [`rollout`], [`data`], `restore`, `backups`, [`wait`], [`goal`], [`outcome`] |
 
 #[doc(hidden)]
 pub mod backups;
@@ -52,39 +53,40 @@ pub use self::{
 };
 use crate::options::{Given, balancer, link::LinkOptions, server};
 
-/// What the operator wants of one resource.
+/// The desired state of one resource.
 #[derive(Clone, Copy)]
 pub enum Wanted<'a> {
-    /// A workload is to be as its draft says. The draft is sent even if nothing differs, which repeats a deployment.
+    /// Make a workload match its draft. The draft is sent even if nothing differs, which repeats a deployment.
     Workload(&'a Draft),
-    /// A workload is to be as a file declares it. No step is needed if the workload matches the draft already.
+    /// Make a workload match a file. No step is needed if the workload already matches the draft.
     DeclaredWorkload(&'a Draft),
-    /// A workload is to return to this revision, or else to the last proven one.
+    /// Roll a workload back to this revision, or by default to the last proven revision.
     Revision(&'a Name, Option<u32>),
-    /// A server is to have these options and keep its others. It is added if it does not exist.
+    /// Set these options on a server and keep the others. The server is added if it does not exist.
     Server(&'a Name, &'a Given),
-    /// A server is to be removed.
+    /// Remove a server.
     NoServer(&'a Name),
-    /// A link is to be added with these options.
+    /// Add a link with these options.
     NewLink(&'a Name, &'a LinkOptions),
-    /// A link, by its name or its number, is to have these options and keep its others.
+    /// Set these options on a link, identified by name or number, and keep the others.
     Link(&'a str, &'a LinkOptions),
-    /// A link is to lead to this address, behind the same node.
+    /// Point a link to this address, keeping its target node.
     LinkTarget(&'a str, &'a str),
-    /// A link is to be removed.
+    /// Remove a link.
     NoLink(&'a str),
-    /// A balancer is to be added with these options.
+    /// Add a balancer with these options.
     NewBalancer(&'a Name, &'a Given),
-    /// A balancer is to have these options and keep its others.
+    /// Set these options on a balancer and keep the others.
     Balancer(&'a Name, &'a Given),
-    /// A balancer is to be removed.
+    /// Remove a balancer.
     NoBalancer(&'a Name),
 }
 
-/// The steps that lead from what is present to what is wanted.
+/// Computes the steps from the current state to the desired state.
 ///
 /// # Errors
-/// A usage error if the options contradict each other or what is present.
+///
+/// Returns a usage error if the options conflict with each other or with the current state.
 pub fn plan(wanted: Wanted<'_>, present: &Present) -> Result<Vec<Step>, Failure> {
     let step = match wanted {
         Wanted::Workload(draft) => workload_step(draft.clone(), present.workload(&draft.name)),

@@ -1,10 +1,9 @@
-//! Connections to a node's API through `postroad connect` on one of a list of hosts, preferably one that reaches a
-//! leader.
+//! Connects to a node's API over ssh. Given a list of hosts, it prefers one that can reach the leader.
 //!
-//! A login runs `postroad connect` over ssh. That writes one line, the *greeting*, which says whether the host's node
-//! reaches a leader, and then passes bytes to and from the node. The hosts are tried in turn, and the first one that
-//! reaches a leader is chosen. If none does, the best one that has answered is chosen. Later requests stay with that
-//! host until it fails, turns out to be no control node, or seems to have lost its leader.
+//! Each login runs `postroad connect` on the host. That command writes one line, the *greeting*, which reports whether
+//! the host's node can reach a leader, and then proxies bytes to and from the node. The hosts are tried in order, and
+//! the first that reaches a leader is chosen. If none does, the best host that responded is chosen. Later requests
+//! stick to that host until it fails, turns out not to be a control node, or appears to have lost its leader.
 
 mod memory;
 mod scouts;
@@ -32,52 +31,54 @@ use tokio::{
 use self::memory::Memory;
 use crate::ssh::{Target, last_words, sudo};
 
-/// Begins the line that `postroad connect` writes first. The rest is an envelope of the API: data if the node's bytes
-/// follow, else the error.
+/// The prefix of the first line that `postroad connect` writes. The rest of the line is an API envelope, with data if
+/// the connection to the node follows, and with an error otherwise.
 pub const GREETING: &str = "postroad-connect-1 ";
 
-/// The header by which a request over ssh says who sends it, for the audit.
+/// The header that identifies the user of an ssh request, for the audit log.
 pub const USER_HEADER: &str = "postroad-user";
 
-/// The most that a login's scripts may print before the greeting.
+/// The maximum output that login scripts may print before the greeting.
 const NOISE_BYTES_MAX: u64 = 64 << 10;
 
-/// How long a login may take. ssh notices a dead host itself, and sooner.
+/// The login timeout. ssh detects a dead host sooner on its own.
 const LOGIN_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// How long a login may take if ssh may ask for a passphrase or about a host key, or goes through a jump host. sshd
-/// itself waits no longer.
+/// The login timeout if ssh may prompt for a passphrase or a host key, or uses a jump host. sshd does not wait longer
+/// than this either.
 const ASKED_LOGIN_TIMEOUT: Duration = Duration::from_mins(2);
 
-/// How long a command tries further hosts after it has found one without a leader. It is enough to skip two dead hosts.
+/// How long to keep trying other hosts after finding one without a leader. It is enough to skip two dead hosts.
 const SEARCH_MAX: Duration = Duration::from_secs(15);
 
-/// How long a chosen host is kept even if its answers suggest that it has lost its leader. Otherwise a command that
-/// polls would log in for each request.
+/// How long to stick to a chosen host even if its responses suggest that it lost its leader. Otherwise, a polling
+/// command would log in again for every request.
 const GREETING_HOLDS: Duration = Duration::from_secs(3);
 
-/// How much of ssh's standard error is kept for an error.
+/// How much of ssh's stderr is kept for error messages.
 const STDERR_BYTES_MAX: usize = 4 << 10;
 
-/// Unused connections that stay open. sshd allows ten on one login, and other commands share it.
+/// The maximum number of idle connections. sshd allows ten sessions per login, and other commands share the login.
 const IDLE_MAX: usize = 2;
 
-/// The exit status of a shell that has not found the program.
+/// The shell's exit status for "command not found".
 const NOT_FOUND: i32 = 127;
 
-/// The exit status of an earlier release, which does not know `postroad connect`.
+/// The exit status of an older release that does not have `postroad connect`.
 const UNKNOWN_WORDS: i32 = 2;
 
-/// How long ssh is given to exit. It usually exits just after closing its output, but never if its host keeps printing.
+/// How long to wait for ssh to exit. It usually exits right after closing its output, but never does if the host keeps
+/// printing.
 const EXIT_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The hosts of one command, and its connections to them. It starts no thread, since commands block signals in theirs.
+/// A command's hosts and its connection pool. It spawns no threads, because commands only block signals in their own
+/// thread.
 #[derive(Debug)]
 pub struct Remote {
     targets: Vec<Target>,
-    /// The command on the host.
+    /// The command to run on the host.
     words: &'static [&'static str],
-    /// Held during a login, so that requests at the same time share the connection that it opens.
+    /// Held during a login, so that concurrent requests share the ssh connection that it opens.
     dialing: tokio::sync::Mutex<()>,
     state: Mutex<State>,
 }
@@ -87,19 +88,19 @@ pub struct Remote {
 struct State {
     /// The target that the next login tries first.
     first: usize,
-    /// The target of the last login that has succeeded.
+    /// The target of the last successful login.
     current: usize,
-    /// Unused connections. They are std's sockets, because a command creates a new tokio runtime for each request.
+    /// Idle connections. These are std sockets, because a command creates a new tokio runtime for each request.
     idle: Vec<(StdStream, Login)>,
-    /// Why each target that was passed over did not answer.
+    /// The reason why each skipped target did not respond.
     skipped: Vec<(usize, String)>,
-    /// When the current target was chosen, unless it was doubted since. Further logins stay with it, because a job or
-    /// an upload lives on one node.
+    /// When the current target was chosen. [`Remote::doubt`] clears it. While it is set, new logins use the same
+    /// target, because a job or an upload lives on one node.
     chosen: Option<Instant>,
     memory: Memory,
 }
 
-/// The ssh process behind a connection. It ends when this is dropped.
+/// The ssh process behind a connection. Dropping this kills the process.
 #[derive(Debug)]
 pub struct Login {
     /// The index of its target.
@@ -110,12 +111,12 @@ pub struct Login {
 }
 
 impl Login {
-    /// A host of an earlier release does not say, and is taken as it comes.
+    /// The node's contact with the leader. Older releases do not report it, and are assumed to reach the leader.
     fn contact(&self) -> Contact {
         serde_json::from_value(self.greeting["contact"].clone()).unwrap_or(Contact::Leader)
     }
 
-    /// Leaves the process to end when its connection is closed.
+    /// Lets the process run until its connection is closed.
     pub(crate) fn detach(mut self) {
         self.child = None;
     }
@@ -123,7 +124,7 @@ impl Login {
 
 impl Drop for Login {
     fn drop(&mut self) {
-        // It may have ended already. The shared connection is another process, and stays.
+        // It may have exited already. The shared ssh connection is a separate process, and keeps running.
         if let Some(child) = &mut self.child {
             let _ = child.kill();
             let _ = child.wait();
@@ -132,12 +133,12 @@ impl Drop for Login {
 }
 
 impl Remote {
-    /// Hosts on which these words run `postroad connect`.
+    /// Creates a pool for `targets`. `words` is the command that runs `postroad connect` on them.
     pub fn new(targets: Vec<Target>, words: &'static [&'static str]) -> Self {
         Self { targets, words, dialing: tokio::sync::Mutex::default(), state: Mutex::default() }
     }
 
-    /// Begins with the host that this file names, and writes to it which one is chosen.
+    /// Starts with the host cached in `file`, and updates the file when another host is chosen.
     #[doc(hidden)]
     pub fn remember_in(&self, file: PathBuf) {
         let memory = Memory::read(file);
@@ -155,19 +156,19 @@ impl Remote {
         &self.targets
     }
 
-    /// The target that has answered last, else the first.
+    /// The target that responded most recently, or the first target.
     pub fn current(&self) -> Option<&Target> {
         self.targets.get(self.state().current)
     }
 
-    /// Why other targets than the current one did not answer.
+    /// The reasons why targets other than the current one did not respond.
     pub(crate) fn skipped(&self) -> Vec<String> {
         let state = self.state();
         state.skipped.iter().filter(|(index, _)| *index != state.current).map(|(_, why)| why.clone()).collect()
     }
 
-    /// An unused connection, or a new one to the first target that reaches a leader, or else to the best one whose
-    /// node runs. Nothing has been sent when this fails.
+    /// Returns an idle connection, or opens one to the first target that reaches a leader. Falls back to the best
+    /// target whose node is running. If this fails, no request was sent.
     pub async fn connect(&self) -> Result<(UnixStream, Login), Failure> {
         let _dialing = self.dialing.lock().await;
         if let Some(open) = self.take_idle() {
@@ -178,7 +179,8 @@ impl Remote {
         let mut best: Option<(UnixStream, Login)> = None;
         let mut search_began: Option<Instant> = None;
         let mut untried: VecDeque<usize> = (first..self.targets.len()).chain(0..first).collect();
-        // These were given up because another host was faster. They get their full time if no other node answers.
+        // Targets that were abandoned because another host was faster. They get their full timeout if no other
+        // responds.
         let mut overtaken: VecDeque<usize> = VecDeque::new();
         loop {
             let next = if untried.is_empty() && best.is_none() { overtaken.pop_front() } else { untried.pop_front() };
@@ -186,7 +188,7 @@ impl Remote {
             if search_began.is_some_and(|began| began.elapsed() >= SEARCH_MAX) {
                 break;
             }
-            // The target is passed over before the login, so that it stays so if the caller cancels this future.
+            // Skip the target before logging in, so that it stays skipped if the caller cancels this future.
             self.pass_over(index);
             let target = &self.targets[index];
             let later: Vec<usize> = untried.iter().copied().collect();
@@ -248,7 +250,7 @@ impl Remote {
         state.memory.note_choice(self.targets[login.index].as_str(), login.contact() == Contact::Leader);
     }
 
-    /// Makes the next request choose its host again. Called when an answer suggests that the host has lost its leader.
+    /// Makes the next request choose its host again. Called when a response suggests that the host lost its leader.
     pub(crate) fn doubt(&self) {
         let mut state = self.state();
         if self.targets.len() > 1 && state.chosen.is_some_and(|chosen| chosen.elapsed() >= GREETING_HOLDS) {
@@ -260,7 +262,7 @@ impl Remote {
     fn take_idle(&self) -> Option<(UnixStream, Login)> {
         loop {
             let (mut stream, login) = self.state().idle.pop()?;
-            // A node that has reloaded has closed it. A change that was written there would have an unknown outcome.
+            // The node closes idle connections when it reloads. A change written to one would have an unknown outcome.
             let is_open = stream.read(&mut [0]).is_err_and(|error| error.kind() == ErrorKind::WouldBlock);
             if is_open && let Ok(stream) = UnixStream::from_std(stream) {
                 return Some((stream, login));
@@ -268,7 +270,7 @@ impl Remote {
         }
     }
 
-    /// Keeps a connection whose answer was read in full.
+    /// Returns a connection to the pool after its response was fully read.
     pub(crate) fn keep(&self, stream: UnixStream, login: Login) {
         let mut state = self.state();
         if state.idle.len() < IDLE_MAX
@@ -279,7 +281,7 @@ impl Remote {
         }
     }
 
-    /// Closes the idle connections to a target. If it was to be tried first, the following target takes its place.
+    /// Closes the idle connections to a target. If it was first in line, the next target takes its place.
     fn pass_over(&self, index: usize) {
         let mut state = self.state();
         state.idle.retain(|(_, login)| login.index != index);
@@ -288,7 +290,7 @@ impl Remote {
         }
     }
 
-    /// Passes over a target that does not answer, and records why.
+    /// Skips a target that does not respond, and records why.
     pub(crate) fn skip(&self, index: usize, why: &str) {
         self.pass_over(index);
         let mut state = self.state();
@@ -296,8 +298,8 @@ impl Remote {
         state.skipped.push((index, why.to_owned()));
     }
 
-    /// Whether to send a failed request to the next host. That is safe if this host has refused it because it is no
-    /// control node, or is not promoted yet. `asked` collects the hosts that have refused this request in that way.
+    /// Whether to retry a failed request on the next host. That is safe if this host rejected it because it is not a
+    /// control node or has not been promoted yet. `asked` collects the hosts that rejected the request for that reason.
     pub(crate) fn passes_on(&self, failure: &Failure, asked: &mut Vec<usize>) -> bool {
         let current = self.state().current;
         let needs_control = matches!(&*failure.code, "NOT_CONTROL" | "NOT_CERTIFIED");
@@ -310,14 +312,14 @@ impl Remote {
     }
 }
 
-/// The user and the host of this command, in the letters that a header allows.
+/// The `user@host` that runs this command, restricted to characters that are valid in a header.
 pub(crate) fn user() -> String {
     let host = fs::read_to_string("/proc/sys/kernel/hostname").map(|host| format!("@{}", host.trim()));
     let both = login_name() + &host.unwrap_or_default();
     both.replace(|letter: char| !letter.is_ascii_graphic(), "?")
 }
 
-/// The person who runs this command, also behind sudo.
+/// The user who runs this command. Under sudo, this is the invoking user.
 #[doc(hidden)]
 pub fn login_name() -> String {
     let user = ["SUDO_USER", "USER", "LOGNAME"]
@@ -326,22 +328,22 @@ pub fn login_name() -> String {
     user.unwrap_or_else(|| format!("uid-{}", rustix::process::getuid().as_raw()))
 }
 
-/// Our end of a connection to a child, and the child's.
+/// Creates a socket pair for a child process, and returns our end and the child's end.
 fn pair() -> io::Result<(UnixStream, OwnedFd)> {
     let (ours, theirs) = StdStream::pair()?;
     ours.set_nonblocking(true)?;
     Ok((UnixStream::from_std(ours)?, theirs.into()))
 }
 
-/// Returns our ends of the child's input and output, and of its errors. Dropping the command closes our copies of the
-/// child's ends, or we would never see it end.
+/// Spawns the command, and returns our ends of its stdin and stdout socket and of its stderr socket. Dropping `command`
+/// closes our copies of the child's ends. Otherwise we would never see EOF.
 fn start(mut command: Command) -> io::Result<(UnixStream, UnixStream, Child)> {
     let (stream, theirs) = pair()?;
     let (errors, stderr) = pair()?;
     Ok((stream, errors, command.stdin(theirs.try_clone()?).stdout(theirs).stderr(stderr).spawn()?))
 }
 
-/// Logs in, and once more with a password if the host's sudo wants one.
+/// Logs in, and retries with a password if sudo on the host requires one.
 async fn dial(target: &Target, words: &[&str], index: usize) -> Result<(UnixStream, Login), Failure> {
     let launch = sudo::launch(target, words);
     match log_in(target, &launch, index).await? {
@@ -359,7 +361,7 @@ async fn dial(target: &Target, words: &[&str], index: usize) -> Result<(UnixStre
     }
 }
 
-/// A login that has succeeded, or may with a password.
+/// A login that succeeded, or that might succeed with a sudo password.
 enum Attempt {
     Greeted(UnixStream, Login),
     SudoFailed(Failure),
@@ -369,7 +371,7 @@ async fn log_in(target: &Target, launch: &sudo::Launch, index: usize) -> Result<
     let command = target.command(&launch.words)?;
     let (mut stream, mut errors, child) = start(command).map_err(|error| target.not_started(&error))?;
     let mut login = Login { index, greeting: Value::Null, child: Some(child) };
-    // If ssh has ended already, its errors say why.
+    // If ssh has already exited, its stderr explains why.
     let _ = stream.write_all(&launch.first_input).await;
     let mut stderr = Vec::new();
     let may_be_slow = io::stderr().is_terminal() || target.has_jump_host();
@@ -411,7 +413,7 @@ async fn log_in(target: &Target, launch: &sudo::Launch, index: usize) -> Result<
     }
 }
 
-/// What the greeting says, if one comes. The node sends nothing before a request, so no byte of it is read here.
+/// Reads the greeting, if there is one. The node sends nothing before a request, so buffering cannot consume its data.
 async fn greeting(stream: &mut UnixStream) -> Option<Result<Value, Failure>> {
     let mut lines = BufReader::new(stream.take(NOISE_BYTES_MAX)).split(b'\n');
     loop {
@@ -421,7 +423,7 @@ async fn greeting(stream: &mut UnixStream) -> Option<Result<Value, Failure>> {
     }
 }
 
-/// A failure of `postroad connect`, which speaks of its own host.
+/// Adds the host's name to an error from `postroad connect`, which is phrased as if it were local.
 fn on_host(target: &Target, failure: Failure) -> Failure {
     let hint = failure.hint.map(|hint| format!("{hint} (on {})", target.host()));
     Failure { hint, code: failure.code, ..Failure::unreachable(format!("{target}: {}", failure.message)) }
@@ -436,7 +438,7 @@ async fn exit(login: &mut Login) -> Option<ExitStatus> {
     }
 }
 
-/// Reads a stream to its end, and keeps the last bytes.
+/// Reads a stream to EOF, keeping only the last bytes.
 async fn keep_end(stream: &mut UnixStream, kept: &mut Vec<u8>) {
     while let Ok(1..) = stream.read_buf(kept).await {
         kept.drain(..kept.len().saturating_sub(STDERR_BYTES_MAX));

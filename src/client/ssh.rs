@@ -1,4 +1,4 @@
-//! Commands on other hosts, through the system's `ssh`, so that the user's configuration, agent and host keys apply.
+//! Runs commands on other hosts with the system's `ssh`, so that the user's configuration, agent and host keys apply.
 
 mod shared;
 pub mod sudo;
@@ -17,20 +17,21 @@ use std::{
 use postroad_api::Failure;
 use postroad_cluster::printable::{printable, shell_word};
 
-/// How a target names the host that the command runs on.
+/// The target name for the local host.
 const THIS_HOST: &str = "localhost";
 
-/// The exit status of ssh's own errors.
+/// The exit status that ssh uses for its own errors.
 const SSH_FAILED: i32 = 255;
 
-/// What ssh says when a host has another key than the one that it knows.
+/// The message that ssh prints when a host's key does not match the known key.
 const KEY_CHANGED: &str = "REMOTE HOST IDENTIFICATION HAS CHANGED";
 
-/// How long a short command may take with its login. ssh may ask for a passphrase, for which sshd waits no longer.
+/// The timeout for a short command, including the login. ssh may prompt for a passphrase, and sshd does not wait longer
+/// than this either.
 const CONSULT_TIMEOUT: Duration = Duration::from_mins(2);
 
-/// The options that turn off what `scp` turns off too. A user's settings for interactive logins must not add a terminal
-/// or run another command.
+/// Disables the same features as `scp` does. A user's settings for interactive logins must not allocate a terminal or
+/// run another command.
 const NOT_A_LOGIN: [&str; 6] = [
     "-oRequestTTY=no",
     "-oRemoteCommand=none",
@@ -40,7 +41,7 @@ const NOT_A_LOGIN: [&str; 6] = [
     "-oForwardX11=no",
 ];
 
-/// Runs its arguments as root. The program is looked up first, since sudo's own path may lack `/usr/local/bin`.
+/// Runs its arguments as root. It resolves the program first, because sudo's `PATH` may not include `/usr/local/bin`.
 const AS_ROOT: &str = "PATH=$PATH:/usr/local/sbin:/usr/local/bin:/usr/sbin:/sbin; \
                        p=$(command -v \"$1\") || p=$1; shift; \
                        [ \"$(id -u)\" = 0 ] && exec \"$p\" \"$@\"; exec sudo -n -- \"$p\" \"$@\"";
@@ -49,7 +50,7 @@ const AS_ROOT: &str = "PATH=$PATH:/usr/local/sbin:/usr/local/bin:/usr/sbin:/sbin
 #[derive(Clone, Debug)]
 pub struct Target {
     text: String,
-    /// Finding this out runs `ssh -G`, so clones share it.
+    /// Cached and shared between clones, because computing it runs `ssh -G`.
     connection: Arc<OnceLock<shared::Connection>>,
 }
 
@@ -62,7 +63,7 @@ impl FromStr for Target {
                 .hint("Write user@host, an alias of your ssh configuration, or ssh://user@host:port"))
         };
         let Parts { user, host, port } = Parts::of(text);
-        // User and host are restricted, because ssh may put both into a `ProxyCommand`, which a shell reads.
+        // Restrict the user and host, because ssh may insert them into a `ProxyCommand`, which runs in a shell.
         let is_word = |word: &str, more: &str| {
             !word.is_empty()
                 && !word.starts_with('-')
@@ -84,7 +85,7 @@ impl FromStr for Target {
     }
 }
 
-/// What a target's text consists of.
+/// The components of a target string.
 struct Parts<'a> {
     user: Option<&'a str>,
     host: &'a str,
@@ -134,7 +135,7 @@ impl Target {
         Parts::of(&self.text).host
     }
 
-    /// The name or address that ssh dials for this target, after its configuration.
+    /// The name or address that ssh connects to for this target, according to its configuration.
     pub fn host_name(&self) -> Result<String, Failure> {
         if self.is_this_host() {
             return Ok(THIS_HOST.to_owned());
@@ -143,7 +144,7 @@ impl Target {
         Ok(shared::setting(&settings, "hostname").unwrap_or(self.host()).to_owned())
     }
 
-    /// The user who logs in, after ssh's configuration.
+    /// The login user, according to ssh's configuration.
     fn user(&self) -> Result<String, Failure> {
         if self.is_this_host() {
             return Ok(env::var("USER").unwrap_or_else(|_| "USER".to_owned()));
@@ -164,13 +165,13 @@ impl Target {
         Ok(self.connection.get_or_init(|| found))
     }
 
-    /// A command that runs these words on the host as the user who logs in. No shell expands them.
+    /// Builds a command that runs `words` on the host as the login user, without shell expansion.
     pub fn command(&self, words: &[impl AsRef<str>]) -> Result<Command, Failure> {
         let words = words.iter().map(AsRef::as_ref);
         if self.is_this_host() {
             let mut command = Command::new("sh");
             command.args(["-c", "exec \"$@\"", "sh"]).args(words);
-            // A `postroad` among the words must not follow this user's context to another host.
+            // If this runs `postroad`, it must not follow the user's context to another host.
             command.env("POSTROAD_CONTEXT", THIS_HOST);
             return Ok(command);
         }
@@ -181,19 +182,20 @@ impl Target {
         Ok(command)
     }
 
-    /// The same as root: through `sudo`, unless root logs in. For one that needs a password, see [`sudo`].
+    /// Like [`Self::command`], but runs as root, using `sudo` unless the login user is root. If sudo needs a password,
+    /// see [`sudo`].
     pub fn root_command(&self, words: &[impl AsRef<str>]) -> Result<Command, Failure> {
         let words: Vec<&str> = ["sh", "-c", AS_ROOT, "sh"].into_iter().chain(words.iter().map(AsRef::as_ref)).collect();
         self.command(&words)
     }
 
-    /// Runs a short command as the user who logs in. Its input and its output have to fit into a pipe.
+    /// Runs a short command as the login user. Its input and output must fit in a pipe buffer.
     pub fn consult(&self, words: &[&str], input: &[u8]) -> Result<Output, Failure> {
         let mut command = self.command(words)?;
         command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
         let mut child = command.spawn().map_err(|error| self.not_started(&error))?;
         if let Some(mut stdin) = child.stdin.take() {
-            // A command that stops reading says why.
+            // If the command stops reading, its stderr explains why.
             let _ = stdin.write_all(input);
         }
         let began = Instant::now();
@@ -211,8 +213,8 @@ impl Target {
         self.lost(output.status, &output.stderr).map_or(Ok(output), Err)
     }
 
-    /// Whether the host's sshd answers, under the key that ssh knows for it. This asks no question, and avoids the
-    /// shared connection, which outlives a dead host.
+    /// Whether the host's sshd responds with the host key that ssh knows for it. This never prompts, and bypasses the
+    /// shared connection, which can outlive a dead host.
     #[doc(hidden)]
     pub fn answers(&self) -> Result<bool, Failure> {
         if self.is_this_host() {
@@ -227,7 +229,7 @@ impl Target {
         Ok(output.status.code() != Some(SSH_FAILED) || has_reached(&self.host_name()?, &said))
     }
 
-    /// The failure of a command that ssh could not run or has lost. Any other status is the command's own.
+    /// Returns an error if ssh failed to connect or lost the connection. Any other exit status belongs to the command.
     pub fn lost(&self, status: ExitStatus, stderr: &[u8]) -> Option<Failure> {
         (!self.is_this_host() && status.code() == Some(SSH_FAILED)).then(|| {
             let mut hint = format!("Check that this works: ssh {} true", shell_word(self.as_str()));
@@ -238,13 +240,14 @@ impl Target {
         })
     }
 
-    /// The failure of a command that could not be started.
+    /// The error for a command that could not be spawned.
     pub fn not_started(&self, error: &io::Error) -> Failure {
         let failure = Failure::unreachable(format!("could not run ssh for {self}: {error}"));
         if error.kind() == io::ErrorKind::NotFound { failure.hint("Install OpenSSH's client") } else { failure }
     }
 
-    /// The last arguments of ssh before the command. Older releases do not read IPv6 addresses in a URL.
+    /// The ssh arguments that precede the command. Avoids URLs, because older ssh versions cannot parse IPv6 addresses
+    /// in them.
     fn destination(&self) -> Vec<String> {
         let Parts { user, host, port } = Parts::of(&self.text);
         let options = [("-l", user), ("-p", port), ("--", Some(host))];
@@ -252,7 +255,7 @@ impl Target {
     }
 }
 
-/// One word for the login shell, which may also be fish or csh: those read `\` and `!` within quotes.
+/// Quotes one word for the login shell. That may be fish or csh, which interpret `\` and `!` even inside quotes.
 fn quoted(word: &str) -> String {
     if !word.is_empty() && word.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_./:,@+".contains(&byte)) {
         return word.to_owned();
@@ -268,20 +271,20 @@ fn quoted(word: &str) -> String {
     quoted + "'"
 }
 
-/// Whether a login that has failed with these words may have reached the host's own sshd.
+/// Whether a failed login with this error output may have reached the host's own sshd.
 fn has_reached(host: &str, said: &str) -> bool {
     // Another machine has the address.
     if said.contains(KEY_CHANGED) {
         return false;
     }
-    // A jump host may refuse the login too, and says nothing about this one.
+    // Match on the host, because a jump host can also deny the login, which tells us nothing about this host.
     let refusal = format!("@{host}: Permission denied");
     [&refusal, "Too many authentication failures", "Host key verification failed"]
         .iter()
         .any(|sign| said.contains(sign))
 }
 
-/// The end of what a program has written to standard error, where the reason is, as a clause.
+/// The last lines of a program's stderr, which usually contain the reason, formatted for use inside a message.
 pub fn last_words(stderr: &[u8]) -> String {
     let text = String::from_utf8_lossy(stderr);
     let lines: Vec<&str> =

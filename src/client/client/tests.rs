@@ -1,4 +1,4 @@
-//! Tests of the client, against a node that gives prepared answers on a socket of its own.
+//! Tests the client against a mock node that serves canned responses on a Unix socket.
 
 use std::{
     io::{BufRead as _, BufReader, Read as _, Write as _},
@@ -11,7 +11,7 @@ use serde_json::json;
 
 use super::*;
 
-/// Answers one request with each result, and then returns the first line and the body of every request.
+/// Serves one request for each result, then returns the request line and body of every request.
 fn node(socket: &Path, results: Vec<Result<Output, Failure>>) -> JoinHandle<Vec<String>> {
     let listener = UnixListener::bind(socket).unwrap();
     thread::spawn(move || {

@@ -1,4 +1,4 @@
-//! The options of a database balancer in a cluster.
+//! The option table for a cluster's database balancers.
 
 use postroad_api::{
     Failure,
@@ -8,7 +8,7 @@ use postroad_cluster::balancer::database::settings::check_node_id;
 
 use super::{Adding, Argument, Field, Given, Kind, Line, Removal, Rule, Show, check_name, key_of_pair, set_given};
 
-/// In the order of the help. A [`BalancerSet`] holds the options that a command gives, or those that a balancer has.
+/// The options, in help order. A [`BalancerSet`] holds either a command's options or a balancer's current options.
 pub const FIELDS: &[Field<BalancerSet>] = &[
     Field::<BalancerSet>::new(
         "to",
@@ -82,7 +82,7 @@ fn database_lines(balancer: &BalancerSet) -> Vec<Line> {
     databases(balancer).into_iter().map(|database| (std::mem::take(&mut label), database)).collect()
 }
 
-/// The options that the flags of `add` or `set` give.
+/// Parses the flags of `add` or `set`.
 pub fn read(given: &Given) -> Result<BalancerSet, Failure> {
     let mut options = BalancerSet::default();
     set_given(FIELDS, given, &mut options).map_err(|invalid| Failure::usage(invalid.reason))?;
@@ -90,18 +90,18 @@ pub fn read(given: &Given) -> Result<BalancerSet, Failure> {
     Ok(options)
 }
 
-/// The options that a balancer has.
+/// The balancer's current options.
 pub fn present(balancer: &Balancer) -> BalancerSet {
     let on = balancer.on.iter().map(|runner| runner.node.clone()).collect();
     BalancerSet { to: balancer.databases.clone(), on, ..BalancerSet::default() }
 }
 
-/// The arguments of `set` that make `after` what it was before.
+/// The `set` arguments that turn `after` back into `before`.
 pub fn undo(before: &Balancer, after: &Balancer) -> Vec<Argument> {
     super::undo(FIELDS, &present(before), &present(after))
 }
 
-/// The flags of `set` with the names of their values, as alternatives in a sentence.
+/// Lists the flags of `set` with their value names, as alternatives for use in a message.
 pub fn all_flags() -> String {
     let mut flags = Vec::new();
     for field in FIELDS {

@@ -1,50 +1,50 @@
-//! The declaration of one option: its flag, its key in a file, and how it is read from and written to its resource.
+//! Defines [`Field`], which declares one option: its flag, its key in a file, and how to get and set its value.
 
 use super::Argument;
 
-/// The values of an option, written as its flag takes them. There are none while the option has its default.
+/// Returns an option's values in flag syntax. The list is empty if the option has its default value.
 pub type Get<R> = fn(&R) -> Vec<String>;
 
-/// Takes one value of a flag. An error says what is wrong with the value.
+/// Sets one value of a flag. The error describes why the value is invalid.
 pub type Set<R> = fn(&mut R, &str) -> Result<(), String>;
 
-/// Says what is wrong with a value.
+/// Validates a value. The error describes why the value is invalid.
 pub type Check = fn(&str) -> Result<(), String>;
 
-/// Turns the text of a file's key into the values of its flag.
+/// Converts the text of a key in a file into flag values.
 pub type Read = fn(&str) -> Result<Vec<String>, String>;
 
-/// Says in a sentence what a change does, from the resource's name, the old value and the new one. A value that is absent
-/// is given as the option's default.
+/// Describes the effect of a change in one sentence, given the resource's name, the old value and the new value. A
+/// missing value is passed as the option's default.
 pub type Effect = fn(&str, &str, &str) -> String;
 
-/// A line of `show`, after its label.
+/// A line of `show` output: the label and the text.
 pub type Line = (&'static str, String);
 
-/// One option of the resource `R`. [`Field::new`] takes what every option has, and a method of the same name adds each
-/// other member.
+/// One option of the resource `R`. [`Field::new`] takes the required members, and each optional member has a builder
+/// method of the same name.
 pub struct Field<R> {
     /// The flag, without its dashes.
     pub flag: &'static str,
-    /// Earlier names of the flag. The help hides them.
+    /// Former names of the flag, which are hidden from the help.
     pub aliases: &'static [&'static str],
-    /// What the help calls the value.
+    /// The placeholder for the value in the help.
     pub value_name: &'static str,
     pub kind: Kind,
     pub help: &'static str,
     pub rules: &'static [Rule],
     pub get: Get<R>,
     pub set: Set<R>,
-    /// Replaces the usual check of a value, which is `set` on an empty resource.
+    /// Overrides the default validation, which calls `set` on an empty resource.
     pub check: Option<Check>,
-    /// Removes what a value replaces. It runs for all values of a command before the first of them is set.
+    /// Removes the existing values that a new value replaces. It runs for all of a command's values before any is set.
     pub displace: Option<fn(&mut R, &str)>,
     /// The value that restores the default.
     pub default: &'static str,
     pub adding: Adding,
     pub effect: Option<Effect>,
     pub removal: Option<Removal<R>>,
-    /// Replaces the usual way to take a value back. It gets the resource as it was, and the value that is to go.
+    /// Overrides how a value is cleared in an undo. It receives the resource before the change and the value to clear.
     pub clear: Option<fn(&R, &str) -> Option<Argument>>,
     /// Whether the flag applies to this resource.
     pub applies: fn(&R) -> bool,
@@ -53,14 +53,14 @@ pub struct Field<R> {
     pub parameter: Option<Parameter>,
 }
 
-/// How often a flag may be given, and with what.
+/// How often a flag may be given, and which values it takes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
-    /// Once, without a value. `get` and `set` have an empty text for it.
+    /// Once, without a value. `get` and `set` use an empty string.
     Switch,
     /// Once, with a value.
     Text,
-    /// Once, with one of these words. The help hides an empty word.
+    /// Once, with one of these words. An empty word is hidden from the help.
     Choice(&'static [&'static str]),
     /// Any number of times, each with a value.
     List,
@@ -68,36 +68,37 @@ pub enum Kind {
     Paths,
 }
 
-/// What holds for few options.
+/// Special rules that apply to only a few options.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Rule {
-    /// The value is empty, or a `HOST:PORT` that others dial. The command checks it, and gives `set` its usual spelling.
+    /// The value is empty or a `HOST:PORT` that others connect to. The command validates and normalizes it before
+    /// `set`.
     Address,
     /// A value may begin with a hyphen.
     AllowHyphen,
-    /// The flag cannot be given with this other flag.
+    /// The flag conflicts with this other flag.
     Conflicts(&'static str),
     /// The value's name lists the choices, so the help does not repeat them.
     HideChoices,
-    /// A choice may be written in capitals.
+    /// The choices are case-insensitive.
     IgnoreCase,
     /// The value is `NAME=HOST:PORT`, whose address is treated as by [`Rule::Address`].
     NamedAddress,
-    /// What is running cannot take the option without a restart.
+    /// Changing the option requires a restart.
     NeedsRestart,
-    /// Another word for a choice, and that choice.
+    /// An alias, and the choice that it stands for.
     ValueAlias(&'static str, &'static str),
 }
 
-/// How `add` takes an option.
+/// How the `add` command accepts an option.
 #[derive(Clone, Copy, Debug)]
 pub enum Adding {
     AsInSet,
-    /// With its own help, which shows the default.
+    /// The flag has a separate help text that shows the default.
     Defaulted {
         help: &'static str,
     },
-    /// It must be given. The flag has its own help, and perhaps a stricter check.
+    /// The flag is required. It has a separate help text and, optionally, stricter validation.
     Required {
         value_name: &'static str,
         help: &'static str,
@@ -107,58 +108,59 @@ pub enum Adding {
     Never,
 }
 
-/// The flag that takes a value away.
+/// The flag that removes a value, such as `--no-env`.
 pub struct Removal<R> {
     pub flag: &'static str,
-    /// What the help calls the value. If it is empty, the flag is a switch that conflicts with its option's flag.
+    /// The placeholder for the value in the help. If it is empty, the flag is a switch that conflicts with the option's
+    /// own flag.
     pub value_name: &'static str,
     pub help: &'static str,
     pub check: Check,
-    /// The part of an option's value by which this flag names it.
+    /// Extracts the part of an option's value that identifies it to this flag.
     pub key: fn(&str) -> &str,
-    /// An error continues a sentence that begins with the resource's name, as in "has no variable A".
+    /// Removes the value. The error message follows the resource's name, as in "has no variable A".
     pub remove: Set<R>,
 }
 
 /// How `show` prints an option.
 pub enum Show<R> {
-    /// Not at all, or in the line of another option.
+    /// Not at all, or as part of another option's line.
     Nothing,
     /// A line with this label for each value.
     Values(&'static str),
-    /// The flag and its value, in one line with the other options of this label.
+    /// The flag and its value, on one line with the other options that have this label.
     Part(&'static str),
     Lines(fn(&R) -> Vec<Line>),
 }
 
-/// An option's place in the file of its resource.
+/// The key that sets an option in the resource's file.
 #[derive(Clone, Copy, Debug)]
 pub struct Key {
     pub name: &'static str,
-    /// An earlier name of the key.
+    /// A former name of the key.
     pub alias: Option<&'static str>,
     pub kind: KeyKind,
-    /// A valid value; for a section, valid lines.
+    /// An example value, or example lines for a section.
     pub example: &'static str,
-    /// What it is, in a sentence.
+    /// A one-sentence description.
     pub summary: &'static str,
-    /// Why it is there.
+    /// Why the key exists.
     pub reason: &'static str,
-    /// Replaces the usual reading, in which the key's text is the flag's only value.
+    /// Overrides the default conversion, which uses the key's text as the flag's only value.
     pub read: Option<Read>,
 }
 
-/// The TOML that a key takes.
+/// The TOML type of a key.
 #[derive(Clone, Copy, Debug)]
 pub enum KeyKind {
     Text,
-    /// A text, or a whole number without quotes.
+    /// A string or an unquoted integer.
     TextOrNumber,
-    /// Words that are quoted as in a shell, or a list of them.
+    /// A string of shell-quoted words, or a list of words.
     Words,
-    /// Items with commas or spaces between them, or a list of them.
+    /// A string of items separated by commas or spaces, or a list of items.
     Items,
-    /// A whole number from the first to the second.
+    /// An integer in this inclusive range.
     Number(u32, u32),
     /// One of these words.
     Choice(&'static [&'static str]),
@@ -167,30 +169,30 @@ pub enum KeyKind {
     Section(Section),
 }
 
-/// A section of a file whose keys are names that the operator gives.
+/// A section of a file whose keys are chosen by the operator.
 #[derive(Clone, Copy, Debug)]
 pub struct Section {
     pub values: SectionValues,
-    /// The most entries, if the file's reader counts them.
+    /// The maximum number of entries, if the file parser enforces one.
     pub entries_max: Option<usize>,
-    /// Checks the name of an entry. An error says what it must be. Without a check, it is the name of a resource.
+    /// Validates the name of an entry. The error describes the expected form. By default, it must be a resource name.
     pub name: Option<Check>,
-    /// The flag's value for an entry's name and value.
+    /// Builds the flag's value from an entry's name and value.
     pub join: fn(&str, &str) -> String,
 }
 
-/// The TOML that the entries of a section take.
+/// The TOML type of a section's entries.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SectionValues {
     /// The name of another resource.
     Name,
-    /// Any single value, as it was written.
+    /// Any scalar value, exactly as written.
     Literal,
-    /// Items with spaces between them, or a list of them.
+    /// A string of space-separated items, or a list of items.
     Items,
 }
 
-/// An option's place in the input of an MCP tool.
+/// The MCP tool parameter that sets an option.
 #[derive(Clone, Copy, Debug)]
 pub struct Parameter {
     pub name: &'static str,
@@ -198,17 +200,17 @@ pub struct Parameter {
     pub description: &'static str,
 }
 
-/// The JSON that a parameter takes.
+/// The JSON type of a parameter.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ParameterKind {
     Text,
     Number,
-    /// With the flag's values for false and for true.
+    /// A boolean, with the flag values that correspond to false and true.
     Boolean(&'static str, &'static str),
     List,
 }
 
-// Derived implementations would require that `R` is `Copy`.
+// Deriving these traits would require `R: Copy`.
 macro_rules! copy_for_any_resource {
     ($($name:ident),*) => {$(
         impl<R> Clone for $name<R> {

@@ -1,4 +1,4 @@
-//! The table of a link's options, and what is built from it: requests, the description of a change, and its undo.
+//! The option table for links. It is used to build requests, describe changes and generate undo commands.
 
 use std::num::ParseIntError;
 
@@ -18,7 +18,7 @@ use super::{Adding, Argument, Field, Given, Kind, Removal, Show, check_name, set
 
 const _: () = assert!(SPREAD_DEFAULT == 2, "the table below has the default as a text");
 
-/// The options of a link, in the order of the help. The last two arguments of [`Field::new`] get and set the value.
+/// The options of a link, in help order. The last two arguments of [`Field::new`] are the getter and the setter.
 pub const FIELDS: &[Field<LinkOptions>] = &[
     Field::<LinkOptions>::new(
         "from",
@@ -127,7 +127,7 @@ pub struct End {
     pub address: String,
 }
 
-/// Reads an [`End`].
+/// Parses an [`End`].
 pub fn end(text: &str) -> Result<End, String> {
     let (node, address) = text.split_once('=').ok_or("write it as NODE=ADDRESS:PORT, such as web-1=127.0.0.1:5432")?;
     check_name(node)?;
@@ -142,10 +142,10 @@ fn has_host_and_port(address: &str) -> bool {
     !host.is_empty() && port.parse::<u16>().is_ok_and(|port| port > 0)
 }
 
-/// The options that a link has, or those that a command gives it.
+/// Either a link's current options or the options given to a command.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct LinkOptions {
-    /// The listening nodes. This is a list, unlike the map in a request, so that they are printed in the order given.
+    /// The listening nodes. Requests use a map, but this is a list so that the nodes print in the order given.
     pub from: Vec<End>,
     /// All other options.
     pub rest: LinkSet,
@@ -166,7 +166,7 @@ impl From<&Link> for LinkOptions {
 }
 
 impl LinkOptions {
-    /// The options that the flags of `add` or `set` give.
+    /// Parses the flags of `add` or `set`.
     pub fn read(given: &Given) -> Result<Self, Failure> {
         let mut options = Self::default();
         set_given(FIELDS, given, &mut options).map_err(|invalid| Failure::usage(invalid.reason))?;
@@ -188,7 +188,7 @@ impl LinkOptions {
         Ok(LinkAdd { name: name.to_string(), from, to, address, spread })
     }
 
-    /// The listening nodes with their addresses, for people.
+    /// The listening nodes and their addresses, formatted for display.
     pub fn listeners(&self) -> String {
         let ends: Vec<String> = self.from.iter().map(|end| format!("{}={}", end.node, end.address)).collect();
         ends.join(", ")
@@ -208,12 +208,12 @@ impl LinkOptions {
     }
 }
 
-/// The node of `NODE=ADDRESS`. A URL may have further equals signs.
+/// The node in `NODE=ADDRESS`. Splits at the first `=`, because a URL may contain more.
 fn node_of(end: &str) -> &str {
     end.split_once('=').map_or(end, |(node, _)| node)
 }
 
-/// Reads the value of `--from`, whose address is either `ADDRESS:PORT` or one or more URLs.
+/// Parses the value of `--from`, whose address is either `ADDRESS:PORT` or one or more URLs.
 fn parse_listener(text: &str) -> Result<End, String> {
     if let Some((node, address)) = text.split_once('=')
         && let Some(urls) = HttpAddresses::new(address)
@@ -225,7 +225,7 @@ fn parse_listener(text: &str) -> Result<End, String> {
     end(text)
 }
 
-/// Takes one `--from`. A node may be named again only to give it a further URL.
+/// Applies one `--from`. A node may be repeated only to add another URL.
 fn add_listener(link: &mut LinkOptions, text: &str) -> Result<(), String> {
     let end = parse_listener(text)?;
     match link.from.iter_mut().find(|known| known.node == end.node) {
@@ -244,7 +244,7 @@ fn add_listener(link: &mut LinkOptions, text: &str) -> Result<(), String> {
     Ok(())
 }
 
-/// Takes `--to`, which names a node with or without the target's address.
+/// Applies `--to`, which is a node with an optional target address.
 fn set_target(link: &mut LinkOptions, text: &str) -> Result<(), String> {
     if text.contains(['=', ':']) {
         let End { node, address } = end(text)?;
@@ -257,22 +257,22 @@ fn set_target(link: &mut LinkOptions, text: &str) -> Result<(), String> {
     Ok(())
 }
 
-/// Accepts any number that fits the request. The cluster checks the real bounds, and refuses with its own code.
+/// Accepts any number that fits in the request. The cluster checks the actual bounds and returns its own error code.
 fn parse_spread(text: &str) -> Result<u8, String> {
     let number: i64 = text.parse().map_err(|error: ParseIntError| error.to_string())?;
     u8::try_from(number).map_err(|_| format!("{number} is not in 0..={}", u8::MAX))
 }
 
-/// One value of a link that has changed.
+/// A change to one value of a link.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Change {
-    /// What that means for the link's connections, in a sentence.
+    /// A sentence that describes the effect on the link's connections.
     pub effect: String,
-    /// The argument of `set` that takes it back.
+    /// The `set` argument that undoes the change.
     pub undo: Argument,
 }
 
-/// What differs between two versions of a link: for each option first the new values, and then those that are gone.
+/// The changes between two versions of a link. For each option, new values are listed before removed values.
 pub fn changes(before: &Link, after: &Link) -> Vec<Change> {
     let name = &after.name;
     let before = options_sorted_by_node(before);
@@ -305,8 +305,8 @@ fn options_sorted_by_node(link: &Link) -> LinkOptions {
     options
 }
 
-/// In an option with several values, a new value replaces the one with the same key. Any other option has one value,
-/// which is always replaced.
+/// Whether `new` replaces `old`. In a multi-valued option, it does if their keys match. A single value is always
+/// replaced.
 fn is_replaced_by(field: &Field<LinkOptions>, old: &str, new: &str) -> bool {
     match field.removal {
         Some(Removal { key, .. }) => key(old) == key(new),
@@ -314,7 +314,7 @@ fn is_replaced_by(field: &Field<LinkOptions>, old: &str, new: &str) -> bool {
     }
 }
 
-/// The argument of `set` that takes a value away, or returns its option to the default.
+/// The `set` argument that removes a value or resets its option to the default.
 fn argument_to_remove(field: &Field<LinkOptions>, value: &str) -> Argument {
     match field.removal {
         Some(Removal { flag, key, .. }) => Argument::new(flag, key(value)),
@@ -329,7 +329,7 @@ fn describe_effect(field: &Field<LinkOptions>, link_name: &str, old: &str, new: 
     }
 }
 
-/// The commands that add this link: `link add`, and then `link set` for the options that `add` does not take.
+/// The commands that recreate this link: `link add`, followed by `link set` for options that `add` does not accept.
 pub fn command_line(link: &Link) -> String {
     let options = LinkOptions::from(link);
     let mut add = format!("postroad link add {}", link.name);

@@ -1,4 +1,4 @@
-//! The options of a server whose health the nodes check.
+//! The option table for health-checked servers.
 
 use postroad_api::{Failure, format::describe_domain, types::ServerSpec};
 use postroad_cluster::{
@@ -19,7 +19,7 @@ const PROTOCOLS: [&str; Protocol::ALL.len()] = {
     words
 };
 
-/// In the order of the help. An empty value clears an option.
+/// The options, in help order. An empty value clears an option.
 pub const FIELDS: [Field<ServerSpec>; 15] = [
     Field::<ServerSpec>::new(
         "address",
@@ -177,10 +177,10 @@ pub const FIELDS: [Field<ServerSpec>; 15] = [
     ),
 ];
 
-/// In the order of `show`, and of the commands that are printed.
+/// The options in the order used by `show` and by generated commands.
 const PRINTED: [Field<ServerSpec>; FIELDS.len()] = arranged(&FIELDS, &["*", "route", "checker"]);
 
-/// A part of the failure domain. [`change`] refuses a wrong value, with a message that quotes it.
+/// An option for one part of the failure domain. Validation is left to [`change`], whose error quotes the value.
 const fn domain_part(
     flag: &'static str,
     value_name: &'static str,
@@ -237,18 +237,18 @@ fn host_name(text: &str) -> Result<&str, String> {
     Ok(name)
 }
 
-/// A name without the spaces around it, and without the final dot that DNS tools print.
+/// Trims surrounding whitespace and the trailing dot that DNS tools print.
 pub fn trim_pasted(text: &str) -> &str {
     let text = text.trim();
     text.strip_suffix('.').filter(|rest| !rest.is_empty()).unwrap_or(text)
 }
 
-/// The routes that a server serves, for people.
+/// The server's routes, formatted for display.
 pub fn routes(server: &ServerSpec) -> String {
     server.routes.iter().map(Name::as_str).collect::<Vec<_>>().join(", ")
 }
 
-/// What a client speaks and expects.
+/// Describes the probe: its protocol, its request and the expected response.
 fn probe_line(server: &ServerSpec) -> Vec<Line> {
     let probe = &server.probe;
     let parts = [
@@ -262,7 +262,7 @@ fn probe_line(server: &ServerSpec) -> Vec<Line> {
     vec![("probe", parts.into_iter().flatten().collect::<Vec<_>>().join(", "))]
 }
 
-/// The server's node, or else its own failure domain.
+/// Describes the server's node, or its failure domain if it has no node.
 fn place_line(server: &ServerSpec) -> Vec<Line> {
     let Some(node) = &server.node else { return vec![("domain", describe_domain(&server.domain))] };
     let local = server.local.as_ref().map(|local| format!(", which checks {local}")).unwrap_or_default();
@@ -270,25 +270,25 @@ fn place_line(server: &ServerSpec) -> Vec<Line> {
     vec![("node", format!("{node}{local}{checker}"))]
 }
 
-/// Where a node finds its own service, unless it was told otherwise.
+/// The default address for the node's local check of the service.
 fn default_local(server: &ServerSpec) -> Option<String> {
     let (_, port) = server.address.as_ref()?.rsplit_once(':')?;
     Some(format!("127.0.0.1:{port}"))
 }
 
-/// The local address after a change, unless a flag sets it. It is derived from the server's address if the node is new,
-/// or if it was derived from that address before.
+/// The local address after a change that has no `--local` flag. It is derived from the server's address if the server
+/// had no node before, or if the previous local address was also derived.
 fn local_after(before: &ServerSpec, after: &ServerSpec) -> Option<String> {
     after.node.as_ref()?;
     let was_derived = before.local.is_some() && before.local == default_local(before);
     if was_derived || before.node.is_none() { default_local(after) } else { before.local.clone() }
 }
 
-/// A server after the flags of `add` or `set`.
+/// Applies the flags of `add` or `set` to a server and returns the result.
 pub fn change(name: &Name, before: &ServerSpec, given: &Given) -> Result<ServerSpec, Failure> {
     let mut server = before.clone();
     if before.node.is_none() && given.one("on").is_some_and(|node| !node.is_empty()) {
-        // From now on the node's own domain counts.
+        // The server now uses its node's failure domain.
         server.domain = FailureDomain::default();
     }
     set_given(&FIELDS, given, &mut server).map_err(|invalid| Failure::usage(invalid.reason))?;
@@ -303,12 +303,12 @@ pub fn change(name: &Name, before: &ServerSpec, given: &Given) -> Result<ServerS
 
 /// The arguments that turn one server into another.
 pub fn arguments(from: &ServerSpec, to: &ServerSpec) -> Vec<Argument> {
-    // The local address is derived from the other options. It needs a flag only if `to` differs from the derived one.
+    // The local address is derived from the other options, so it needs a flag only if `to` overrides it.
     let local = if to.node.is_some() { local_after(from, to) } else { to.local.clone() };
     super::undo(&PRINTED, to, &ServerSpec { local, ..from.clone() })
 }
 
-/// The lines of `show`.
+/// The lines that `show` prints for a server.
 pub fn lines(server: &ServerSpec) -> Vec<Line> {
     super::lines(&PRINTED, server)
 }

@@ -1,5 +1,5 @@
-//! The options of a workload. Each is one entry in a file of `workload/`, from which come its flag, its key in a file,
-//! its line of `show`, its export, difference and undo, and its parameter of MCP.
+//! The option table for workloads. Each option is one entry in a file under `workload/`. That entry defines its flag,
+//! file key, `show` line and MCP parameter, and is used for exports, diffs and undo commands.
 
 pub mod addresses;
 pub mod changes;

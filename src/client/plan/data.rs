@@ -1,5 +1,5 @@
-//! Where a workload's data is, and following a move or a promotion to its end. Such a change is in the cluster's log,
-//! and the cluster ends one that makes no progress.
+//! Locates a workload's data, and waits for a move or a promotion to finish. These changes are recorded in the Raft
+//! log, and the cluster aborts them if they make no progress.
 
 use std::time::{Duration, Instant};
 
@@ -20,26 +20,26 @@ use super::{
 use crate::Client;
 pub use crate::options::workload::data::{has_data, has_standby};
 
-/// How long the leader may take to begin the move of a drained owner. It looks every second.
+/// How long the leader may take to start moving data off a drained owner. It checks every second.
 const BEGIN_MAX: Duration = Duration::from_secs(30);
 
-/// How long a new owner's replica is watched for the length of the gap. A database recovers sooner.
+/// How long to wait for the new owner's replica in order to measure the downtime. Database recovery takes less.
 const START_MAX: Duration = Duration::from_mins(2);
 
-/// How long a deletion is awaited. It takes a minute for millions of files.
+/// How long to wait for a deletion. Deleting millions of files takes about a minute.
 const DISCARD_MAX: Duration = Duration::from_mins(15);
 
 pub fn status(workload: &Workload) -> Option<&DataStatus> {
     workload.status.as_ref()?.data.as_deref()
 }
 
-/// Where a host keeps the data of a mount, if that has any.
+/// Where a host stores a mount's data, or `None` if it is not a data mount.
 pub fn root(mount: &Mount) -> Option<DataRoot> {
     let root = if mount.origin == MountOrigin::Bind { DataRoot::Path } else { DataRoot::Volume };
     (mount.kind == MountKind::Data).then(|| root(mount.source.clone()))
 }
 
-/// The node that has a workload's data, or would get it.
+/// The node that holds a workload's data, or that would hold it.
 pub fn owner(workload: &Workload) -> Option<&String> {
     let only = if workload.spec.on.len() == 1 { workload.spec.on.first() } else { None };
     let host = workload
@@ -49,27 +49,28 @@ pub fn owner(workload: &Workload) -> Option<&String> {
     status(workload).map(|data| &data.owner).or(only).or(host).or(workload.spec.on.first())
 }
 
-/// The change of owner that is followed.
+/// Identifies the ownership change to wait for.
 #[derive(Clone, Copy, Debug)]
 pub enum Aim<'a> {
-    /// The one that this log entry has begun, to this node.
+    /// The change that this log entry started, which moves the data to this node.
     To(u64, &'a str),
-    /// The first one from this log entry on, which is to take the data off this node.
+    /// The first change at or after this log entry, which should move the data off this node.
     Off(u64, &'a str),
 }
 
-/// How following a change has ended.
+/// The result of waiting for an ownership change.
 #[derive(Clone, Debug)]
 pub struct Followed {
     pub outcome: Outcome,
     pub view: View,
-    /// What the cluster says of the change's end.
+    /// The result as reported by the cluster.
     pub ended: Option<OutcomeStatus>,
-    /// From the last answer before a move's stop to the first in which the new owner serves, if both were seen.
+    /// The downtime, from the last response before the move stopped the replica to the first response in which the new
+    /// owner serves. `None` unless both were observed.
     pub gap: Option<Duration>,
 }
 
-/// Follows a change until the owner has changed and its replica serves or fails, or until the change is given up.
+/// Waits until the owner has changed and its replica serves or fails, or until the change is aborted.
 pub fn follow(
     client: &Client,
     first: Output,
@@ -117,7 +118,7 @@ pub fn follow(
     Ok(Followed { outcome, view: watch.view, ended, gap })
 }
 
-/// Whether the owner's replica has come to serve.
+/// Waits for the owner's replica to start serving, and returns whether it did.
 fn await_start(watch: &mut Watch<'_>, report: &mut dyn FnMut(Progress<'_>)) -> Result<bool, Failure> {
     let began = Instant::now();
     let failed = watch.view.workload.status.as_ref().and_then(WorkloadStatus::last_failure);
@@ -137,7 +138,7 @@ fn await_start(watch: &mut Watch<'_>, report: &mut dyn FnMut(Progress<'_>)) -> R
     Ok(false)
 }
 
-/// Waits until a node has deleted its data, or cannot do that now. `first` is the answer to the order.
+/// Waits until a node has deleted its data or is currently unable to. `first` is the response to the delete request.
 pub fn await_discard(client: &Client, first: Output, node: &str) -> Result<(Outcome, View), Failure> {
     let mut watch = Watch::new(client, first, Until::End)?;
     let began = Instant::now();

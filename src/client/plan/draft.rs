@@ -1,4 +1,4 @@
-//! A workload as it is about to be sent: what the flags or a file say, merged with what is present.
+//! Builds a workload's desired spec (the draft) by merging flags or a file with the current spec.
 
 use postroad_api::{
     Failure, Output,
@@ -13,30 +13,31 @@ use serde_json::{Map, Value};
 use super::mounts::Settled;
 use crate::options::workload::{Flags, data::has_standby};
 
-/// A workload as it is about to be sent. It has no `Debug`, because a definition of containers may hold secrets.
+/// A desired workload spec that has not been sent yet. It does not implement `Debug`, because a container definition
+/// may contain secrets.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Draft {
     pub name: Name,
     pub spec: WorkloadSpec,
-    /// A definition of its containers that the workload does not have yet.
+    /// A new container definition for the workload.
     pub definition_base64: Option<String>,
-    /// What already runs, and becomes the first replica of a new workload.
+    /// The running original that a new workload adopts as its first replica.
     pub original: Option<Original>,
-    /// What the operator should know once the change is made.
+    /// Warnings to show after the change is applied.
     pub warnings: Vec<String>,
-    /// The description that its containers were defined from. It is kept until its mounts are settled.
+    /// The description from which the containers were defined. It is kept until the mounts are resolved.
     #[doc(hidden)]
     pub described: Option<Description>,
-    /// What its mounts need before it is sent.
+    /// The resolved mounts, and what must be prepared for them before the draft is sent.
     #[doc(hidden)]
     pub mounts: Settled,
-    /// Whether a file describes it.
+    /// Whether the draft comes from a file.
     #[doc(hidden)]
     pub is_declared: bool,
-    /// Whether it is only looked at, and never sent. Hosts may pull its images, and make nothing else for it.
+    /// Whether this is a dry run that is never sent. Hosts may pull its images, but create nothing else for it.
     #[doc(hidden)]
     pub is_preview: bool,
-    /// What was done for it on the way, as fields and lines of the command's result.
+    /// Preparatory work that was done, as JSON fields and text lines for the command's output.
     #[doc(hidden)]
     pub done: Done,
 }
@@ -74,7 +75,7 @@ impl Draft {
         }
     }
 
-    /// The new workload that the flags of `add` describe, still without its images.
+    /// Creates a draft from the flags of `add`. Its images are not resolved yet.
     pub fn added(name: &Name, flags: &Flags) -> Result<Self, Failure> {
         let spec = flags.new_spec(flags.new_kind())?;
         if spec.containers.is_none() && !flags.has("run") {
@@ -87,14 +88,14 @@ impl Draft {
         Ok(Self::new(name, spec))
     }
 
-    /// The workload that a file describes, still without its images.
+    /// Creates a draft from a file. Its images are not resolved yet.
     pub fn declared(name: &Name, flags: &Flags) -> Result<Self, Failure> {
         let spec = flags.new_spec(flags.new_kind())?;
         flags.check(name, &spec)?;
         Ok(Self { is_declared: true, ..Self::new(name, spec) })
     }
 
-    /// A workload after the flags of `set`, still with the images that it has.
+    /// Applies the flags of `set` to an existing workload. The draft still has the workload's current images.
     pub fn changed(before: &Workload, flags: &Flags) -> Result<Self, Failure> {
         let mut draft = Self::new(&before.name, before.spec.clone());
         flags.change(&draft.name, &mut draft.spec)?;
@@ -102,7 +103,7 @@ impl Draft {
         Ok(draft)
     }
 
-    /// Warns if a new workload is in available mode although no flag has said so (AV-15).
+    /// Warns if a new workload is in available mode by default, without a `--mode` flag (AV-15).
     pub fn warn_of_default_mode(&mut self, flags: &Flags) {
         match self.spec.policy.mode() {
             Mode::Available if !flags.has("mode") => self.warnings.push(
@@ -114,9 +115,8 @@ impl Draft {
         }
     }
 
-    /// Makes failover slow for a workload that gets a standby, unless a speed was chosen. No other node takes such a
-    /// workload over when its lease ends, so a short lease would only stop it sooner. The draft's mounts must be
-    /// settled.
+    /// Defaults to slow failover for a workload that gains a standby. No other node takes over such a workload when its
+    /// lease expires, so a short lease would only stop it sooner. The draft's mounts must already be resolved.
     #[doc(hidden)]
     pub fn settle_failover(&mut self, flags: &Flags, before: Option<&Workload>) {
         let had_standby = !self.is_declared && before.is_some_and(|before| has_standby(&before.spec));
@@ -126,8 +126,8 @@ impl Draft {
         }
     }
 
-    /// Keeps what the cluster has chosen for the workload: the versions of its secrets and the ports of its links. A file
-    /// names neither, and applying it must not change one unseen.
+    /// Keeps the values that the cluster chose for the workload: secret versions and link ports. A file does not
+    /// specify them, and applying it must not change them silently.
     pub(super) fn inherit(&mut self, present: &WorkloadSpec) {
         for used in &mut self.spec.secrets {
             let known = present.secrets.iter().find(|known| known.name == used.name && known.target == used.target);

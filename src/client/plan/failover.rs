@@ -1,4 +1,5 @@
-//! How a workload's failover is turned off: it stays on one node, or its original is given back (AV-63, AV-65).
+//! Plans turning off a workload's failover. Either the workload stays on one node, or its original is released from the
+//! cluster's control (AV-63, AV-65).
 
 use postroad_api::{
     Failure,
@@ -9,26 +10,27 @@ use postroad_cluster::{refusal::code, workload::policy::Policy};
 
 use super::{data, draft::Draft};
 
-/// What is left of a workload without its failover.
+/// What keeps running after failover is turned off.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Survivor<'a> {
-    /// The original is given back, and the workload is removed.
+    /// The original is released, and the workload is removed.
     Original(&'a OriginalStatus),
     /// The workload keeps one replica, on this node.
     Replica(&'a str),
 }
 
-/// Chooses what survives. Without `on`, the owner of the data comes first, then the original's node, and then the
-/// preferred node that serves.
+/// Chooses what keeps running. Without `on`, prefers the owner of the data, then the original's node, and then the most
+/// preferred node that is serving.
 ///
 /// # Errors
-/// When no node is named and none serves, or the node cannot run the workload.
+///
+/// Fails if no node is specified and none is serving, or if the node cannot run the workload.
 pub fn survivor<'a>(workload: &'a Workload, on: Option<&'a str>) -> Result<Survivor<'a>, Failure> {
     let name = &workload.name;
     let replicas = workload.status.iter().flat_map(WorkloadStatus::serving);
     let running: Vec<&str> = replicas.map(|replica| replica.node.as_str()).collect();
     let adopted = workload.status.as_ref().and_then(|status| status.original.as_ref());
-    // Giving back an original that is lost would leave nothing running, so its node keeps a clone as any other would.
+    // Releasing a lost original would leave nothing running, so its node keeps a clone like any other node.
     let original = adopted.filter(|original| !original.is_lost() || original.state.is_ending());
     if let Some(owner) = data::status(workload).map(|data| data.owner.as_str()) {
         let node = on.unwrap_or(owner);
@@ -45,7 +47,7 @@ pub fn survivor<'a>(workload: &'a Workload, on: Option<&'a str>) -> Result<Survi
             .filter(|original| original.node == owner)
             .map_or(Survivor::Replica(owner), Survivor::Original));
     }
-    // A command that is repeated keeps the survivor of the first.
+    // Repeating the command must choose the same survivor.
     let is_home = |original: &&OriginalStatus| {
         original.state.is_ending() || running.is_empty() || running.contains(&original.node.as_str())
     };
@@ -69,9 +71,9 @@ pub fn survivor<'a>(workload: &'a Workload, on: Option<&'a str>) -> Result<Survi
     Ok(Survivor::Replica(node))
 }
 
-/// The workload without anything that could move or stop its replica on this node.
+/// A draft that pins the workload to this node, without any option that could move or stop its replica.
 pub fn kept_on(workload: &Workload, node: &str) -> Draft {
-    // Data that has had a standby stays in strict mode.
+    // A workload whose data had a standby stays in strict mode.
     let mode = if data::status(workload).is_some() { Policy::STRICT } else { Policy::AVAILABLE };
     let policy = Policy { drain_seconds: workload.spec.policy.drain_seconds, ..mode };
     Draft::new(&workload.name, WorkloadSpec { on: vec![node.to_owned()], policy, ..workload.spec.clone() })

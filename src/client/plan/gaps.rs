@@ -1,4 +1,4 @@
-//! Says before an update of a project which of its services will have a gap, and why.
+//! Predicts which services of a Compose project will have downtime (a gap) during an update, and explains why.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,13 +11,14 @@ use postroad_api::{
 };
 use postroad_cluster::workload::{Mode, WorkloadKind, secret::SecretUse};
 
-/// The secrets of one service, or those of all. Their versions are left out, since a file names none.
+/// The secrets of one service, or the secrets shared by all services. Omits versions, because files do not specify
+/// them.
 fn secrets(spec: &WorkloadSpec, service: Option<&str>) -> Vec<SecretUse> {
     let own = spec.secrets.iter().filter(|used| used.target.service() == service);
     own.map(|used| SecretUse { version: None, ..used.clone() }).collect()
 }
 
-/// Whether a change needs another keeper, and so ends the whole replica.
+/// Whether a change requires a new keeper, which restarts the entire replica.
 fn ends_replica(old: &WorkloadSpec, new: &WorkloadSpec) -> bool {
     let is_untied = |spec: &WorkloadSpec| spec.containers.as_ref().is_some_and(|containers| containers.is_untied);
     old.program.limits != new.program.limits
@@ -38,8 +39,8 @@ fn has_other_replica(before: &Workload, new: &WorkloadSpec) -> bool {
     }
 }
 
-/// The services of a running project whose containers a change outdates, unless another replica serves meanwhile.
-/// `redefined` are those in which the definitions differ.
+/// The services of a running project whose containers the change replaces. The set is empty if another replica serves
+/// in the meantime. `redefined` lists the services whose definitions differ.
 pub(super) fn replaced_services(before: &Workload, new: &WorkloadSpec, redefined: &BTreeSet<&str>) -> BTreeSet<String> {
     let runs = before.status.as_ref().is_some_and(WorkloadStatus::is_wanted);
     if !runs || has_other_replica(before, new) {
@@ -69,7 +70,7 @@ fn changed_services(old: &WorkloadSpec, new: &WorkloadSpec, redefined: &BTreeSet
     changed
 }
 
-/// A line for each service that is replaced. `services` is what a control node has said of the new definition.
+/// One line per replaced service. `services` is the control node's analysis of the new definition.
 pub(super) fn describe(
     before: &Workload,
     new: &WorkloadSpec,
@@ -95,7 +96,7 @@ pub(super) fn describe(
     lines(services, &gaps, replaced, moved)
 }
 
-/// `moved` is the main service if it gets another port.
+/// `moved` is the main service, if its port changes.
 fn lines(
     services: &BTreeMap<String, ServiceTraits>,
     gaps: &BTreeMap<String, Option<Gap>>,
@@ -105,7 +106,8 @@ fn lines(
     let mut lines = Vec::new();
     for (name, traits) in services {
         let Some(gap) = gaps.get(name) else { continue };
-        // An overlap takes no other service along, and neither does a one-off take one that overlaps itself.
+        // A service that is updated with an overlap does not restart the services that follow it. A one-off does not
+        // restart a follower that can overlap.
         let takes_along =
             |other: &&String| replaced.contains(*other) && gaps.get(*other).map_or(gap.is_some(), Option::is_some);
         let followed = traits.follows.iter().find(takes_along);

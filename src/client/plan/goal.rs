@@ -1,4 +1,4 @@
-//! What a command waits for after a change of a workload, and when the workload's status shows it.
+//! The conditions that a command waits for after changing a workload, and how to detect them in the workload's status.
 
 use postroad_api::{
     status::workload::{ReplicaStatus, WorkloadState, WorkloadStatus},
@@ -6,32 +6,32 @@ use postroad_api::{
 };
 use postroad_cluster::workload::container::original::AdoptionState;
 
-/// The state in which a wait ends.
+/// The condition that ends a wait.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Goal<'a> {
-    /// The workload runs as it should.
+    /// The workload is running as specified.
     Running,
-    /// It runs, and its original has a keeper if there is one.
+    /// It is running, and its original, if any, has a keeper.
     Added,
-    /// It runs, and the replicas that are no longer wanted have stopped.
+    /// It is running, and the replicas that are no longer needed have stopped.
     Moved,
-    /// The same, and only the replica on this node serves.
+    /// Like `Moved`, and only the replica on this node is serving.
     ServedOnlyBy(&'a str),
-    /// It runs, and has no replica but on this node.
+    /// It is running, with replicas only on this node.
     On(&'a str),
-    /// It runs or is stopped, and has no replica on this node.
+    /// It is running or stopped, and has no replica on this node.
     Off(&'a str),
-    /// It runs, and every replica has begun after the change.
+    /// It is running, and every replica started after the change.
     Replaced,
-    /// Every replica that stays has got the reload signal of this log entry.
+    /// Every remaining replica has received the reload signal from this log entry.
     Reloaded(u64),
     Stopped,
-    /// Replicas are left only on nodes that the change does not reach.
+    /// Replicas remain only on nodes that the change cannot reach.
     StoppedWhereReached,
 }
 
 impl<'a> Goal<'a> {
-    /// The goal of an order that the cluster has accepted as the log entry `entry`.
+    /// The goal for an order that the cluster accepted as the log entry `entry`.
     pub fn of_order(order: &'a WorkloadOrder, entry: u64) -> Self {
         match order {
             WorkloadOrder::Start | WorkloadOrder::Retry => Self::Running,
@@ -42,8 +42,8 @@ impl<'a> Goal<'a> {
         }
     }
 
-    /// The goal of a change that began no rollout, if it affects any replica. At format level 1 there are no rollouts, so
-    /// such a change may also name another program.
+    /// The goal for a change that started no rollout, or `None` if it affects no replica. Format level 1 has no
+    /// rollouts, so such a change may also replace the program.
     pub fn without_rollout(before: &WorkloadSpec, sent: &WorkloadSpec, answer: &Workload) -> Option<Self> {
         let runs_another = sent.program != before.program || sent.health != before.health;
         if runs_another && answer.rollouts.is_empty() {
@@ -88,7 +88,7 @@ impl<'a> Goal<'a> {
     }
 }
 
-/// Whether a replica on another node than this one serves.
+/// Whether a replica on any other node is serving.
 pub fn serves_elsewhere(status: &WorkloadStatus, node: &str) -> bool {
     status.serving().any(|replica| replica.node != node)
 }

@@ -1,4 +1,5 @@
-//! Chooses nodes for a workload whose flags name none: the one that keeps its data, and those that serve its URLs.
+//! Chooses nodes when the flags do not specify any: the node that holds a workload's data, and the nodes that serve its
+//! URLs.
 
 use std::{cmp::Reverse, collections::BTreeMap};
 
@@ -17,17 +18,17 @@ use postroad_core::collect::StableSort as _;
 
 use crate::Client;
 
-/// The nodes with their room.
+/// Lists the nodes with their free capacity.
 pub fn list(client: &Client) -> Result<HostPage, Failure> {
     Ok(client.call(endpoint::HOST_LIST.request())?.0)
 }
 
-/// The same, after each was asked about its ingress.
+/// Like [`list`], but also queries each node for its ingress.
 pub fn with_ingresses(client: &Client) -> Result<HostPage, Failure> {
     Ok(client.call(endpoint::HOST_LIST.request().query("ingress", "asked"))?.0)
 }
 
-/// Where the data of the removed workload of this name has stayed, if the cluster knows that.
+/// The node that still holds the data of a removed workload with this name, if the cluster knows it.
 pub fn last_owner(client: &Client, workload: &Name) -> Result<Option<LastOwner>, Failure> {
     Ok(client.call(endpoint::HOST_LIST.request().query("workload", workload.as_str()))?.0.last_owner)
 }
@@ -36,15 +37,16 @@ fn free(host: &Host) -> Amount {
     host.capacity.map(Capacity::free).unwrap_or_default()
 }
 
-/// The hosts that take workloads, the one with most room first. Memory counts first, since a lack of it kills.
+/// The hosts that accept workloads, sorted by free capacity, largest first. Memory takes priority over CPU, because
+/// running out of memory kills processes.
 pub fn by_room(page: &HostPage) -> Vec<&Host> {
     let mut hosts: Vec<&Host> = page.hosts.iter().filter(|host| host.takes_workloads).collect();
     hosts.stable_sort_by_key(|host| Reverse((free(host).memory_bytes, free(host).cpu_percent)));
     hosts
 }
 
-/// The one node of a workload, and why it is this one. `candidates` are in the order of their room, and `holders` have
-/// data that the workload would use.
+/// Chooses the single node for a workload, and returns it with the reason. `candidates` are sorted by free capacity,
+/// and `holders` already have data that the workload would use.
 pub fn only_node(candidates: &[&Host], holders: &[String]) -> Result<Option<(String, String)>, Failure> {
     Ok(match (holders, candidates) {
         ([holder], _) => Some((holder.clone(), "which has data of it already".to_owned())),
@@ -66,7 +68,7 @@ pub fn only_node(candidates: &[&Host], holders: &[String]) -> Result<Option<(Str
 }
 
 /// Replaces the URLs of every ingress node in `from` with `urls`, and returns warnings. The nodes in `named` keep the
-/// addresses that `--from` has given them. A node that does not answer counts as an ingress if it had URLs in `before`.
+/// addresses from `--from`. An unresponsive node counts as an ingress if it had URLs in `before`.
 pub fn spread(
     page: &HostPage,
     urls: &[&str],
@@ -114,7 +116,7 @@ mod tests {
 
     use super::*;
 
-    /// A name in capitals is an ingress, and one with a `?` does not answer. Each has more memory than the one before.
+    /// An uppercase name is an ingress, and a name with `?` is unresponsive. Each host has more memory than the last.
     fn page(names: &str) -> HostPage {
         let host = |(name, number): (&str, u64)| Host {
             id: NodeId(number),

@@ -1,4 +1,4 @@
-//! Turns `--image` and `--compose` into pinned images and a definition (AV-5).
+//! Resolves `--image` and `--compose` into images pinned by digest and a container definition (AV-5).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -24,7 +24,7 @@ use super::{
 };
 use crate::{Client, options::workload::Flags};
 
-/// What happens while images are pinned, which takes as long as a pull.
+/// Progress events for pinning, which can take as long as an image pull.
 #[derive(Clone, Copy, Debug)]
 pub enum Progress<'a> {
     Pinning {
@@ -38,23 +38,23 @@ pub enum Progress<'a> {
     },
 }
 
-/// Sends a host an image, and says whether that host can give it to others.
+/// Sends an image to a host, and returns whether that host can forward it to other hosts.
 type Push<'a> = &'a mut dyn FnMut(&EngineHost, &PinnedImage) -> Result<bool, Failure>;
 
-/// What the command knows of images besides what the hosts say.
+/// Information about images that comes from the command rather than from the hosts.
 #[doc(hidden)]
 #[derive(Default)]
 pub struct Supply<'a> {
-    /// The images that the command brings along, and how they get to a host.
+    /// The images that the command pushes, and the function that sends them to a host.
     pub pushed: Option<(Vec<PinnedImage>, Push<'a>)>,
     /// The host that will most likely run a new workload.
     pub preferred: Option<NodeId>,
 }
 
 impl Draft {
-    /// Pins the image that the flags name, or those of a `project` that [`Draft::define`] has taken. `before` holds the
-    /// containers that the workload has now. The images of a push, in `supply`, take the place of those that hosts and
-    /// registries have.
+    /// Pins the image from the flags, or the images of a `project` that was passed to [`Draft::define`]. `before` holds
+    /// the workload's current containers. Pushed images in `supply` take precedence over images on hosts and in
+    /// registries.
     pub fn resolve_images(
         &mut self,
         client: &Client,
@@ -64,7 +64,7 @@ impl Draft {
         supply: Supply<'_>,
         report: &mut dyn FnMut(Progress<'_>),
     ) -> Result<(), Failure> {
-        // Files also change for other reasons than a new image, while --image asks for nothing else.
+        // Files can change for reasons other than a new image, whereas --image always asks for a new image.
         let earlier = if project.is_some() || self.is_declared { before } else { None };
         let pulls = project.as_ref().map(|project| project.pulls.clone()).unwrap_or_default();
         let mut pinned = BTreeMap::new();
@@ -94,11 +94,11 @@ impl Draft {
         let pushed = supply.pushed.as_ref().map_or(&[][..], |(images, _)| images);
         let mut known = pushed.iter().map(|image| (image.reference.clone(), image.clone())).collect_map();
         leave_out_unfit(&mut hosts, pushed)?;
-        // What hosts have under the name of an image that is pulled or pushed anyway does not matter.
+        // If an image is pulled or pushed anyway, it does not matter what the hosts have under its name.
         let mut held = images.clone();
         held.retain(|service, image| pulls.get(service) != Some(&true) && !known.contains_key(&image.reference));
         let host = source(client, &mut hosts, &held, before.and_then(|before| before.pinned_on).or(supply.preferred))?;
-        // Images that are never pulled come first, so that a missing one fails the command before any pull.
+        // Handle images that are never pulled first, so that a missing image fails the command before any pull.
         let (unpulled, others): (Vec<_>, Vec<_>) = images.iter().partition(|pair| pulls.get(pair.0) == Some(&false));
         for (service, image) in unpulled.into_iter().chain(others) {
             // Services that share an image get the same version of it.
@@ -120,7 +120,7 @@ impl Draft {
             report(Progress::Pinned { service, image: &known[&image.reference] });
             pinned.insert(service.clone(), known[&image.reference].clone());
         }
-        // The containerd store leaves a pulled image incomplete if a push has brought one of its layers before.
+        // The containerd store leaves a pulled image incomplete if one of its layers was pushed first, so push last.
         if let Some((images, send)) = supply.pushed {
             for image in &images {
                 self.warnings.extend(push(image, &host, &hosts.usable, send)?);
@@ -152,7 +152,8 @@ impl Draft {
         pin_on(client, host, image)
     }
 
-    /// A pushed image has its name on no host and in no registry, so a workload keeps it until another is pushed.
+    /// Falls back to the workload's current image if it was pushed. No host or registry has a pushed image under its
+    /// name, so the workload keeps it until another is pushed.
     fn keep_pushed(
         &mut self,
         client: &Client,
@@ -176,7 +177,7 @@ impl Draft {
         Ok(image.clone())
     }
 
-    /// Takes a definition that was adapted to the workload's node. `before` holds the containers that it has now.
+    /// Sets a definition that was adapted to the workload's node. `before` holds the workload's current containers.
     #[doc(hidden)]
     pub fn redefine(
         &mut self,
@@ -191,7 +192,8 @@ impl Draft {
         }
     }
 
-    /// Refers to the stored definition, and drops a new one that is the same. Only the node can compare them.
+    /// References the stored definition, and drops the new definition if it is identical. Only the node can compare
+    /// them.
     fn keep_definition(&mut self, client: &Client, before: &ContainerSpec) -> Result<(), Failure> {
         let Some(containers) = &mut self.spec.containers else { return Ok(()) };
         containers.definition = before.definition;
@@ -206,8 +208,9 @@ impl Draft {
         Ok(())
     }
 
-    /// Takes the definition of a container or a project, unless it has an obstacle.
-    /// `service_with_port` finds the service that lists a port, since the format of a definition is the engine driver's.
+    /// Sets the definition of a container or project, or fails if the description lists an obstacle.
+    /// `service_with_port` finds the service that lists a port. It is a parameter because only the engine driver knows
+    /// the definition's format.
     pub fn define(
         &mut self,
         description: &Description,
@@ -273,7 +276,7 @@ impl Draft {
     }
 }
 
-/// Only a registry has an image for other platforms, so a pushed one is of no use to their hosts.
+/// Drops the hosts that cannot run a pushed image. Only a registry can provide an image for other platforms.
 fn leave_out_unfit(hosts: &mut Hosts, pushed: &[PinnedImage]) -> Result<(), Failure> {
     for image in pushed {
         let (fit, unfit): (Vec<_>, Vec<_>) = hosts.usable.drain(..).partition(|host| image.fits(&host.engine.platform));
@@ -293,7 +296,7 @@ fn leave_out_unfit(hosts: &mut Hosts, pushed: &[PinnedImage]) -> Result<(), Fail
     Ok(())
 }
 
-/// Sends an image to the host that pins the others. Only if that host cannot pass it on, all get it from the command.
+/// Pushes an image to the host that pins the images. Pushes it to all hosts only if that host cannot forward it.
 fn push(
     image: &PinnedImage,
     first: &EngineHost,
@@ -310,14 +313,14 @@ fn push(
     Ok(Some(format!("{} cannot give {reference} to other hosts, so push it again after you add one", first.node)))
 }
 
-/// Whether a project's name for an image allows the one that runs. A name without a tag leaves the tag to deploys.
+/// Whether a project's image reference matches the running image. A reference without a tag matches any deployed tag.
 #[doc(hidden)]
 pub fn is_meant(image: &PinnedImage, reference: &str) -> bool {
     let has_version = reference.rsplit('/').next().is_some_and(|last| last.contains([':', '@']));
     image.reference == reference || !has_version && image.has_repository_of(reference)
 }
 
-/// The services of a project that are to run this image, because they run another version of it.
+/// The project's services that run another version of this image and should be updated to it.
 fn other_versions(
     reference: &str,
     present: &BTreeMap<String, PinnedImage>,
@@ -334,7 +337,8 @@ fn other_versions(
     })
 }
 
-/// Pulls an image, or makes sure that nothing will. Returns a warning if the host cannot pull yet.
+/// Pulls an image, or checks that it is present so that no pull happens. Returns a warning if the host's release is too
+/// old to pull.
 fn follow_pull_policy(
     client: &Client,
     host: &EngineHost,
@@ -362,9 +366,9 @@ fn pin_on(client: &Client, host: &EngineHost, image: &UsedImage) -> Result<Pinne
     Ok(as_named(jobs::run(client, &host.node, task)?, &image.reference))
 }
 
-/// Overwrites the name in a host's answer with the one that was asked for, and likewise a digest that the operator has
-/// given. By answering with another name, a compromised host could make the other hosts run the image of another
-/// workload, and send it that image.
+/// Overwrites the image name in a host's response with the requested name, and does the same for a digest that the
+/// operator specified. Otherwise, a compromised host could return another name to make the other hosts run another
+/// workload's image and send it that image.
 fn as_named(pinned: PinnedImage, reference: &str) -> PinnedImage {
     let upstream =
         match (reference.split_once('@'), pinned.upstream.as_ref().and_then(|upstream| upstream.split_once('@'))) {
@@ -374,15 +378,15 @@ fn as_named(pinned: PinnedImage, reference: &str) -> PinnedImage {
     PinnedImage { reference: reference.to_owned(), upstream, ..pinned }
 }
 
-/// Confirms an image that was named by a registry's digest, by asking a second host to pin it too. An engine does not
-/// keep the manifest with this digest, so the first host's content cannot be checked against the digest itself.
+/// Verifies an image that was specified by registry digest, by asking a second host to pin it too. The engine does not
+/// keep the manifest for that digest, so the first host's content cannot be checked against the digest itself.
 fn confirm(
     image: &PinnedImage,
     first: &EngineHost,
     hosts: &[EngineHost],
     pin: &mut dyn FnMut(&EngineHost) -> Result<PinnedImage, Failure>,
 ) -> Result<(), Failure> {
-    // Hosts of other platforms get the image from its registry alone.
+    // Hosts on other platforms only get the image from its registry.
     let runs_it = |host: &&EngineHost| image.platform.split('/').take(2).eq(host.engine.platform.split('/').take(2));
     let second = hosts.iter().filter(runs_it).filter(|host| host.id != first.id).min_by_key(|host| !host.is_control);
     let Some(second) = second else { return Ok(()) };
@@ -398,7 +402,7 @@ fn confirm(
     Err(Failure::refused("IMAGE_AMBIGUOUS", printable(&message)).hint("Name the node whose word counts: --host NODE"))
 }
 
-/// Refuses a service that a project does not have.
+/// Fails if the project does not have this service.
 fn check_service<T>(service: &str, services: &BTreeMap<String, T>) -> Result<(), Failure> {
     if service.is_empty() || services.contains_key(service) {
         return Ok(());
@@ -412,11 +416,11 @@ fn check_service<T>(service: &str, services: &BTreeMap<String, T>) -> Result<(),
     Err(Failure::refused("WORKLOAD_INVALID", printable(&message)).hint(printable(&hint).into_owned()))
 }
 
-/// The hosts that have an image of one name, each with the id that the image has there.
+/// The hosts that have an image with a given name, each with its local image ID.
 type Holders = Vec<(EngineHost, String)>;
 
-/// The host that is to pin the images. A host that has an image comes before a registry, where anybody may have
-/// published something under the name of an image that was built locally.
+/// Chooses the host that pins the images. A host that has an image takes precedence over a registry, where anyone could
+/// have published something under the name of a locally built image.
 fn source(
     client: &Client,
     hosts: &mut Hosts,
@@ -455,12 +459,12 @@ fn choose(
     })
 }
 
-/// A finding in one line, with its code.
+/// Formats an obstacle or warning as one line, including its code.
 pub fn sentence(Obstacle { code, message, hint }: &Obstacle) -> String {
     printable(&format!("{message} ({code}). {hint}")).into_owned()
 }
 
-/// The first obstacle as an error, whose details have all of them.
+/// Converts the first obstacle into an error. The error's details list all obstacles.
 pub fn refusal(obstacles: &[Obstacle]) -> Failure {
     let Some((first, others)) = obstacles.split_first() else {
         return Failure::failed("ANSWER_MALFORMED", "the host has sent neither a definition nor an obstacle")

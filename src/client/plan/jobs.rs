@@ -1,4 +1,4 @@
-//! Runs jobs on the container engines of hosts, through this control node.
+//! Runs jobs (remote tasks on a host's container engine) through a control node, and polls for their results.
 
 use std::time::{Duration, Instant};
 
@@ -13,13 +13,13 @@ use tokio::time::{sleep, timeout};
 
 use crate::{Client, answer::read, runtime};
 
-/// The pause between two requests for a job. Its host holds each request for a while.
+/// The delay between polls for a job. These are long polls, which the host holds open for a while.
 const ASK_EVERY: Duration = Duration::from_millis(100);
 
-/// How long a host may be unreachable while it has a job. Its connection to a control node comes back sooner.
+/// How long a host may be unreachable during a job. Reconnecting to a control node takes less.
 const SILENCE_MAX: Duration = Duration::from_secs(20);
 
-/// How many hosts are asked at once. A control node allows only a few concurrent requests to other nodes.
+/// How many hosts are queried concurrently. A control node allows only a few concurrent requests to other nodes.
 const HOSTS_AT_ONCE: usize = 8;
 
 /// The hosts that have a container engine.
@@ -27,16 +27,16 @@ pub fn engines(client: &Client) -> Result<EnginePage, Failure> {
     Ok(client.call(endpoint::ENGINE_LIST.request())?.0)
 }
 
-/// The hosts that a command may ask, and a warning for each that it has to leave out.
+/// The hosts that a command can query, and a warning for each host that it has to skip.
 #[derive(Debug)]
 pub struct Hosts {
-    /// At least one. Their engines work.
+    /// The hosts with a working engine. Never empty.
     pub usable: Vec<EngineHost>,
     pub warnings: Vec<String>,
 }
 
 impl Hosts {
-    /// The host that `--host` names, or else the nodes of `on` in their order. An empty `on` allows every node.
+    /// Selects the `--host` node if given, and otherwise the nodes of `on` in order. An empty `on` allows every node.
     pub fn choose(page: &EnginePage, host: Option<&str>, on: &[String]) -> Result<Self, Failure> {
         let names: Vec<&str> = host.map_or_else(|| on.iter().map(String::as_str).collect(), |host| vec![host]);
         let named = |name: &&str| pick(name, page.hosts.iter().map(|host| (host.id, host.node.as_str(), host)));
@@ -60,8 +60,8 @@ impl Hosts {
         ))
     }
 
-    /// Gives all hosts the same task, and returns the answers in their order. A host that fails is left out from now
-    /// on, unless all do.
+    /// Runs the same task on all hosts, and returns the results in host order. A host that fails is skipped from then
+    /// on. If all hosts fail, returns the first error.
     pub fn ask<T: DeserializeOwned>(&mut self, client: &Client, task: &Task) -> Result<Vec<(EngineHost, T)>, Failure> {
         let results = run_on_all(client, &self.usable, task)?;
         let results: Vec<Result<T, Failure>> = results.into_iter().map(|result| read(&result?)).collect();
@@ -84,12 +84,12 @@ impl Hosts {
     }
 }
 
-/// Gives one host a task, and waits for its result.
+/// Runs a task on one host and waits for the result.
 pub fn run<T: DeserializeOwned>(client: &Client, node: &str, task: Task) -> Result<T, Failure> {
     read(&run_on(client, node, task)?)
 }
 
-/// Whether a task has failed because the cluster, its control node or the host does not have it yet.
+/// Whether a task failed because the cluster, the control node or the host is too old to support it.
 #[doc(hidden)]
 pub fn is_too_old(failure: &Failure) -> bool {
     [code::LEVEL_TOO_LOW.as_str(), "NODE_TOO_OLD"].contains(&&*failure.code)
@@ -104,11 +104,11 @@ fn run_on_all(client: &Client, hosts: &[EngineHost], task: &Task) -> Result<Vec<
     Ok(runtime()?.block_on(asked.buffered(HOSTS_AT_ONCE).collect()))
 }
 
-/// A node's name, and its answer.
+/// A node's name and its response.
 type Answer = (String, Result<Output, Failure>);
 
-/// Gives all hosts a task that changes nothing, and waits no longer than `wait` for all of them together. The answers
-/// are in no order, so that a silent host holds up no other.
+/// Runs a read-only task on all hosts, with `wait` as the overall timeout. The responses are unordered, so that an
+/// unresponsive host does not delay the others.
 #[doc(hidden)]
 pub fn run_on_all_within(
     client: &Client,
@@ -127,7 +127,7 @@ async fn follow_until(client: &Client, node: &str, task: Task, deadline: Instant
     (node.to_owned(), answer.unwrap_or_else(|_| Err(Failure::timed_out(format!("{node}: it did not answer in time")))))
 }
 
-/// Begins a job, and asks for it until it is done. The output's data is the job's result.
+/// Starts a job and polls until it is done. The output's data is the job's result.
 async fn follow(client: &Client, node: &str, task: Task) -> Result<Output, Failure> {
     let at_node = |failure: Failure| Failure { message: format!("{node}: {}", failure.message), ..failure };
     let deadline = Instant::now() + task.time_limit() + SILENCE_MAX;
@@ -160,7 +160,7 @@ pub(super) mod tests {
 
     use super::*;
 
-    /// Hosts with an engine each, which has a problem if its name ends in `!`.
+    /// Hosts that each have an engine. The engine is broken if the host's name ends in `!`.
     pub(in crate::plan) fn page(names: &[&str]) -> EnginePage {
         let host = |(name, number): (&&str, u64)| EngineHost {
             id: NodeId(number),

@@ -1,5 +1,5 @@
-//! Decides what a workload's mounts are to be: their kinds and sources, and which sources its node has to provide. It
-//! asks no node.
+//! Resolves a workload's mounts: their kinds, their sources, and which sources the node has to provide. This module
+//! sends no requests.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -27,41 +27,41 @@ const SYSTEM: &str = "/ /boot /etc /etc/group /etc/hostname /etc/hosts /etc/loca
 const SYSTEM_TREES: &str = "/dev /etc/ssl/certs /lib/modules /proc /run/dbus /run/udev /sys /usr/lib/modules \
     /usr/share/zoneinfo /var/lib/docker/containers /var/log/journal /var/run/dbus";
 
-/// The source of a scratch directory that has never had a place on the node. Nothing mounts it.
+/// The placeholder source of a scratch directory that never existed on the node. It is never mounted.
 const NOWHERE: &str = "/nonexistent";
 
-/// What is known besides the wanted mounts.
+/// The inputs for resolving mounts, other than the requested mounts.
 #[derive(Clone, Copy, Debug)]
 pub struct Known<'a> {
     pub workload: &'a Name,
-    /// What `--mount` has declared.
+    /// The kinds declared with `--mount`.
     pub kinds: &'a BTreeMap<String, MountKind>,
-    /// The mounts that the workload has now.
+    /// The workload's current mounts.
     pub before: &'a [Mount],
     /// The paths of the volumes that the image of each service declares.
     pub image_volumes: &'a BTreeMap<String, Vec<String>>,
-    /// Where the workload's node keeps its relative bind mounts.
+    /// The directory in which the workload's node stores relative bind mounts.
     pub directory: &'a str,
 }
 
-/// The mounts that a workload is to have, and what has to happen first.
+/// A workload's resolved mounts, and the preparation that they need.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Settled {
     pub mounts: Vec<Mount>,
-    /// The node that has the sources: the only one, or the owner of the data.
+    /// The node that has the sources: the workload's only node, or the owner of the data.
     pub node: Option<String>,
-    /// The sources that the node has to provide, each after those that contain it.
+    /// The sources that the node has to provide, with parents before the sources that they contain.
     pub new: Vec<NewSource>,
-    /// The local files of relative bind mounts that stay as they are, each with its source on the node.
+    /// The local paths of unchanged relative bind mounts, each with its source on the node.
     pub kept: BTreeSet<(String, String)>,
-    /// The changes that lead a service away from its data, and so need a yes.
+    /// The changes that disconnect a service from its data, and therefore need confirmation.
     pub changed: Vec<String>,
     pub warnings: Vec<String>,
-    /// The kept sources that get changed files.
+    /// The existing sources that receive changed files.
     pub refills: Vec<Refill>,
-    /// The addresses that have to be free on the node, each with whether it is for UDP.
+    /// The addresses that must be free on the node. The flag is true for UDP.
     pub ports: Vec<(SocketAddr, bool)>,
-    /// The warning about ports that the node's ingress has. It is also the draft's first.
+    /// The warning about ports that the node's ingress uses. It is also the draft's first warning.
     pub port_warning: Option<String>,
 }
 
@@ -69,20 +69,20 @@ pub struct Settled {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Refill {
     pub source: String,
-    /// Their compressed archive.
+    /// The files as a compressed archive.
     pub base64: String,
-    /// Whether the operator has agreed to overwrite what was changed on the node.
+    /// Whether the operator agreed to overwrite changes that were made on the node.
     pub is_forced: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NewSource {
     pub wanted: WantedMount,
-    /// The source that Compose would use on this host; empty if no files were read.
+    /// The source that Compose would use on this host. Empty if no files were read.
     pub local: String,
 }
 
-/// The mounts of a workload whose definition stays as it is. The files of a `config` are in that definition.
+/// The mounts of a workload whose definition is unchanged. That definition contains the files of `config` mounts.
 pub fn recorded(before: &[Mount]) -> Mounted {
     let wanted = |mount: &Mount| {
         let is_open = mount.is_relative() && mount.kind == MountKind::Scratch;
@@ -94,23 +94,23 @@ pub fn recorded(before: &[Mount]) -> Mounted {
     Mounted { mounts: before.iter().map(wanted).collect(), ..Mounted::default() }
 }
 
-/// Whether a word of `--mount` means this mount.
+/// Whether a name passed to `--mount` refers to this mount.
 pub fn is_named(mount: &Mount, word: &str) -> bool {
     let path = Path::new(word);
     let is_relative = || Path::new(&mount.name) == Path::new(".").join(word) && mount.is_relative();
     [mount.word(), &mount.source, &mount.target].iter().any(|known| Path::new(known) == path) || is_relative()
 }
 
-/// The kind that was declared for a mount, by any name that it has in any service.
+/// The kind that was declared for a mount, under any of its names in any service.
 fn declared(mount: &Mount, all: &[&Mount], kinds: &BTreeMap<String, MountKind>) -> Option<MountKind> {
     let same = || all.iter().filter(|other| other.identity() == mount.identity());
-    // If two words disagree, data is the choice that loses nothing.
+    // If two declarations conflict, choose `data`, which cannot lose anything.
     let named = kinds.iter().filter(|(word, _)| same().any(|other| is_named(other, word)));
     named.map(|(_, kind)| *kind).min_by_key(|kind| *kind != MountKind::Data)
 }
 
-/// Whether the files of a bind mount belong into the definition: `Some(true)` if they must, and `Some(false)` if they
-/// do as far as they fit. A source that is live on the node stays so unless it is declared otherwise.
+/// Whether a bind mount's files belong in the definition: `Some(true)` if they must be included, and `Some(false)` if
+/// they are included as long as they fit. A source that is live on the node stays live unless declared otherwise.
 pub fn is_config(
     wanted: &WantedMount,
     all: &[WantedMount],
@@ -137,8 +137,11 @@ pub fn is_config(
     }
 }
 
+/// Resolves the kind and source of each mount.
+///
 /// # Errors
-/// When a declared kind does not fit its mount, or a mount cannot be recorded.
+///
+/// Fails if a declared kind is invalid for its mount, or if a mount cannot be recorded.
 pub fn settle(mounted: &Mounted, known: Known<'_>) -> Result<Settled, Failure> {
     let all = complete(mounted, known.image_volumes);
     let named: Vec<&Mount> = all.iter().map(|wanted| &wanted.mount).chain(known.before).collect();
@@ -159,7 +162,7 @@ pub fn settle(mounted: &Mounted, known: Known<'_>) -> Result<Settled, Failure> {
             let is_local = mount.is_relative() && wanted.state == SourceState::Open;
             settled.kept.extend(is_local.then(|| (local, mount.source.clone())));
         } else if is_needed && !settled.mounts.iter().any(has_source) {
-            // The engine would make a directory in the place of a socket, which its program then cannot replace.
+            // The engine would create a directory at the socket's path, and the program could not replace it.
             let may_be_made = declared != Some(MountKind::Host) && !is_socket(&mount.source);
             let creation = if may_be_made { wanted.creation.clone() } else { None };
             let wanted = WantedMount { mount: mount.clone(), state: wanted.state, creation };
@@ -172,7 +175,7 @@ pub fn settle(mounted: &Mounted, known: Known<'_>) -> Result<Settled, Failure> {
     Ok(settled)
 }
 
-/// The wanted mounts with the volumes of images and of other services, in the order of the record.
+/// Adds volumes declared by images or inherited from other services, and sorts the mounts in their stored order.
 fn complete(mounted: &Mounted, image_volumes: &BTreeMap<String, Vec<String>>) -> Vec<WantedMount> {
     let mut all = mounted.mounts.clone();
     let add = |all: &mut Vec<WantedMount>, wanted: WantedMount| {
@@ -184,7 +187,7 @@ fn complete(mounted: &Mounted, image_volumes: &BTreeMap<String, Vec<String>>) ->
     };
     let takers = mounted.inherited.iter().map(|(taker, ..)| taker);
     let mut waiting: BTreeSet<&String> = image_volumes.keys().chain(takers).collect_set();
-    // A service is handled after the services whose volumes it inherits. Compose refuses a cycle.
+    // Handle each service after the services whose volumes it inherits. Compose rejects cycles.
     while let Some(service) = waiting
         .iter()
         .copied()
@@ -195,7 +198,7 @@ fn complete(mounted: &Mounted, image_volumes: &BTreeMap<String, Vec<String>>) ->
             for mut given in all.iter().filter(|wanted| wanted.mount.service == *giver).cloned().collect::<Vec<_>>() {
                 given.mount.service.clone_from(service);
                 given.mount.is_read_only |= is_read_only;
-                // A second `Z` would take the files away from the giver.
+                // A second SELinux `Z` label would lock the original service out of the files.
                 given.mount.selinux.clear();
                 add(&mut all, given);
             }
@@ -216,7 +219,7 @@ fn is_socket(path: &str) -> bool {
     path.starts_with('/') && Path::new(path).extension().is_some_and(|extension| extension == "sock")
 }
 
-/// A wanted mount is of the kind `config` if the definition has its files.
+/// Determines a mount's kind. A requested mount has the kind `config` if the definition contains its files.
 fn kind(mount: &Mount, declared: Option<MountKind>) -> Result<MountKind, Failure> {
     let is_stored = mount.kind == MountKind::Config;
     let is_system = mount.origin == MountOrigin::Bind
@@ -274,7 +277,7 @@ fn source(wanted: &WantedMount, kind: MountKind, known: Known<'_>) -> String {
                 }
                 (rest.starts_with('/') && !rest.starts_with("/../")).then(|| format!("{}{rest}", other.source))
             };
-            // A copy of a directory that holds live data would look like that data, and never change.
+            // A separate copy of a directory that contains live data would look like that data, but never change.
             let around = |other: &Mount| {
                 let rest = other.name.strip_prefix(&mount.name)?;
                 if !other.is_relative() {
@@ -310,14 +313,14 @@ fn check(mount: &Mount, mounted: &Mounted) -> Result<(), Failure> {
     Err(Failure::refused(code::AVAILABILITY_HAS_MOUNTS.as_str(), printable(&message)).hint(printable(&hint)))
 }
 
-/// Notes what becomes of the data that the workload has now.
+/// Records what happens to the workload's existing data.
 fn compare(settled: &mut Settled, before: &[Mount]) {
     let mut unused = BTreeSet::new();
     for earlier in before.iter().filter(|mount| mount.kind == MountKind::Data) {
         let is_same = |mount: &Mount| mount.is_lasting() && mount.storage() == earlier.storage();
         let in_place = |mount: &&Mount| mount.service == earlier.service && mount.target == earlier.target;
         let is_declared = |mount: &Mount| !mount.is_lasting() && mount.identity() == earlier.identity();
-        // The anonymous volume of a service that was renamed is in the same danger as one that was replaced.
+        // Renaming a service puts its anonymous volume at the same risk as replacing the volume.
         let is_heir = |mount: &&Mount| {
             mount.target == earlier.target
                 && before.iter().all(|other| other.service != mount.service)

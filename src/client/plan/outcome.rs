@@ -1,22 +1,22 @@
-//! How the wait for a change has ended, with the exit status and the word in the JSON (AV-36).
+//! The possible outcomes of waiting for a change, each with its exit status and JSON value (AV-36).
 
 use postroad_api::Output;
 use postroad_cluster::refusal::Kind;
 use serde_json::json;
 
-/// How the wait for a change has ended.
+/// The outcome of waiting for a change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Outcome {
     Done,
     /// The command did not wait.
     Detached,
-    /// The workload was stopped before the change, which takes effect at its next start.
+    /// The workload was already stopped, so the change takes effect when it next starts.
     Deferred,
     Failed,
     Superseded,
-    /// Somebody stopped the workload during the rollout.
+    /// Someone stopped the workload during the rollout.
     Stopped,
-    /// The command has lost its node.
+    /// The command lost contact with its node.
     Unknown,
     TimedOut,
     Interrupted,
@@ -38,14 +38,14 @@ impl Outcome {
         }
     }
 
-    /// Gives an answer this outcome and its exit status.
+    /// Sets this outcome and the matching exit status on the output.
     pub fn mark(self, mut output: Output) -> Output {
         output.exit = match self {
             Self::Done | Self::Detached | Self::Deferred => None,
             Self::Failed => Some(Kind::Failed),
             Self::Superseded | Self::Stopped => Some(Kind::Refused),
             Self::Unknown => Some(Kind::Unreachable),
-            // An interrupted command ends by the signal instead.
+            // An interrupted command exits through the signal instead.
             Self::TimedOut | Self::Interrupted => Some(Kind::TimedOut),
         };
         output.data["outcome"] = json!(self.as_str());

@@ -1,4 +1,4 @@
-//! Reads what is present, which a plan starts from and a wait ends with.
+//! Reads the current state of resources, which is needed both to plan a change and to wait for it.
 
 use postroad_api::{
     Failure, Output, endpoint,
@@ -12,7 +12,7 @@ use crate::{
     answer::{read, read_to_change, with_exact_spec},
 };
 
-/// The resources that were read for a plan. One that is not here counts as absent.
+/// The current resources that were read for a plan. A resource that is not listed is assumed not to exist.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Present {
     pub workloads: Vec<Workload>,
@@ -41,25 +41,26 @@ impl From<Server> for Present {
     }
 }
 
-/// A workload as it is now, and the answer that describes it.
+/// Fetches a workload, and returns it together with the raw response.
 pub fn workload(client: &Client, name: &Name) -> Result<(Workload, Output), Failure> {
     client.call(endpoint::WORKLOAD_SHOW.request(name))
 }
 
-/// The same for a command that acts on its replicas. The answer waits for reports that a new leader still lacks.
+/// Fetches a workload for a command that acts on its replicas. The node first waits for any reports that a new leader
+/// is still missing.
 #[doc(hidden)]
 pub fn settled_workload(client: &Client, name: &Name) -> Result<Output, Failure> {
     client.send(endpoint::WORKLOAD_SHOW.request(name).query("reports", "settled"))
 }
 
-/// The same for a plan. It refuses a workload with an option that this release would drop. Its texts are as they
-/// are stored, and may not be printable.
+/// Fetches a workload in order to change it. Fails if it has an option that this release would drop. Its strings are
+/// exactly as stored, and may not be safe to print.
 pub fn workload_to_change(client: &Client, name: &Name) -> Result<(Workload, Output), Failure> {
     let answer = settled_workload(client, name)?;
     Ok((read_to_change::<_, WorkloadSpec>(&with_exact_spec(answer.clone()))?, answer))
 }
 
-/// Every workload as [`workload_to_change`] gives it. A node of an earlier release is asked for each by itself.
+/// Fetches all workloads like [`workload_to_change`]. Falls back to one request per workload on older nodes.
 #[doc(hidden)]
 pub fn workloads_to_change(client: &Client) -> Result<Vec<Workload>, Failure> {
     let answer = match client.send(endpoint::WORKLOAD_LIST.request()) {
@@ -85,24 +86,24 @@ fn workloads_one_by_one(client: &Client) -> Result<Vec<Workload>, Failure> {
     Ok(workloads)
 }
 
-/// Whether a request has failed because there is no such workload.
+/// Whether a request failed because the workload does not exist.
 pub fn is_unknown_workload(failure: &Failure) -> bool {
     failure.code == code::WORKLOAD_UNKNOWN.as_str()
 }
 
-/// A server for a plan. It refuses one with an option that this release would drop.
+/// Fetches a server in order to change it. Fails if it has an option that this release would drop.
 pub fn server_to_change(client: &Client, name: &Name) -> Result<Server, Failure> {
     read_to_change::<_, ServerSpec>(&with_exact_spec(client.send(endpoint::SERVER_SHOW.request(name))?))
 }
 
-/// A workload's revisions and rollouts, and the answer that describes them.
+/// Fetches a workload's revisions and rollouts, and returns them together with the raw response.
 pub fn history(client: &Client, name: &Name) -> Result<(WorkloadHistory, Output), Failure> {
     let mut answer = client.send(endpoint::WORKLOAD_HISTORY.request(name))?;
     restore_lines(&mut answer.data);
     Ok((read(&answer)?, answer))
 }
 
-/// Gives each rollout's output its line ends back, which the client has replaced like every control character.
+/// Restores the newlines in each rollout's output. The client replaced them along with all other control characters.
 fn restore_lines(history: &mut Value) {
     for record in history.get_mut("rollouts").and_then(Value::as_array_mut).into_iter().flatten() {
         if let Some(lines) = record["output_lines"].as_array() {

@@ -1,5 +1,5 @@
-//! Follows a rollout to its end. The rollout is in the cluster's log, so it needs neither this client nor the present
-//! leader.
+//! Polls a rollout until it finishes. The rollout is recorded in the Raft log, so it depends on neither this client nor
+//! the current leader.
 
 mod subject;
 
@@ -23,57 +23,57 @@ use crate::{Client, answer::read, runtime};
 
 const ASK_EVERY: Duration = Duration::from_millis(300);
 
-/// How long the command goes on without an answer of a node that has a leader. An election or a restart takes less.
-/// While there is a leader, the cluster itself ends a rollout that makes no progress.
+/// How long the command keeps waiting without a response from a node that has a leader. An election or a restart takes
+/// less. While there is a leader, the cluster itself aborts a rollout that makes no progress.
 const SILENCE_MAX: Duration = Duration::from_mins(2);
 
-/// How long the command waits after a rollout's end for the nodes' reports to agree. A new leader collects them anew.
+/// How long to wait after a rollout for the nodes' reports to confirm it. A new leader has to collect them again.
 const REPORTS_MAX: Duration = Duration::from_secs(30);
 
-/// How long a rollout is followed.
+/// How long to wait for a rollout.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Until {
     /// Only until the cluster has accepted the change.
     Accepted,
-    /// To its end, but no longer than this.
+    /// Until the rollout finishes or this deadline passes.
     Deadline(Instant),
     End,
 }
 
-/// The newest that is known of a workload and of the rollout that is followed.
+/// The latest known state of a workload and of the rollout being followed.
 #[derive(Clone, Debug)]
 pub struct View {
     pub workload: Workload,
-    /// The answer that describes the workload.
+    /// The raw response that describes the workload.
     pub answer: Output,
-    /// Nothing while the node has not applied the change, or once the cluster has forgotten the rollout.
+    /// `None` until the node has applied the change, and after the cluster has pruned the rollout from its history.
     pub rollout: Option<RolloutStatus>,
 }
 
-/// What happens while a rollout is followed.
+/// Progress events while waiting for a rollout.
 #[derive(Clone, Copy, Debug)]
 pub enum Progress<'a> {
-    /// The wait continues. This is reported for each answer, whether or not anything has changed.
+    /// Still waiting. This is reported for every response, even if nothing changed.
     Continues(&'a View),
-    /// No node that has a leader answers any more, for a reason that may pass.
+    /// No node with a leader is responding, for a reason that may be temporary.
     Silence(&'a Failure),
     /// A restart has to wait for this workload's rollout.
     Queued(&'a Name),
 }
 
-/// How following a rollout has ended.
+/// The result of waiting for a rollout.
 #[derive(Clone, Debug)]
 pub struct Followed {
     pub outcome: Outcome,
     pub view: View,
-    /// The last output of the failed replica, if the rollout has failed and this node may read it.
+    /// The last output of the failed replica, if the rollout failed and this node may read the output.
     pub failed_output: Result<Option<String>, Failure>,
-    /// Why no node that has a leader answered in the end.
+    /// The error, if the wait ended while no node with a leader was responding.
     pub silence: Option<Failure>,
 }
 
-/// Follows the subject's rollout, beginning with the workload as `first` describes it. Returns nothing if there is no such
-/// rollout, as after a change that replaces no replica, or at format level 1.
+/// Waits for the subject's rollout, starting from the workload state in `first`. Returns `None` if there is no such
+/// rollout, for example after a change that replaces no replica, or at format level 1.
 pub fn follow(
     client: &Client,
     first: Output,
@@ -102,7 +102,7 @@ pub fn follow(
         let rollout = watch.view.rollout.as_ref();
         let is_late = watch.deadline.is_some_and(|deadline| Instant::now() >= deadline);
         if let Some(verdict) = rollout.and_then(|rollout| subject.verdict(rollout, workload, is_first)) {
-            // A replica may be starting long after the rollout, as after a failover.
+            // A replica may still be starting long after the rollout, for example after a failover.
             if start_time.spend(workload, ASK_EVERY) {
                 ended = None;
             }
@@ -155,7 +155,7 @@ fn failed_output(client: &Client, name: &Name, id: u64) -> Result<Option<String>
     Ok(history.rollouts.into_iter().find(|record| record.rollout.id == id).and_then(|record| record.output))
 }
 
-/// The outcome once the nodes' reports show what the log says, so that the command names what really serves.
+/// Returns the outcome once the nodes' reports agree with the log, so that the command shows what is actually serving.
 fn confirmed(
     verdict: Outcome,
     rollout: Option<&RolloutStatus>,
@@ -177,12 +177,12 @@ fn confirmed(
     }
 }
 
-/// Asks a node for a workload again and again.
+/// Polls a node for a workload's state.
 pub(super) struct Watch<'a> {
     client: &'a Client,
     deadline: Option<Instant>,
     pub(super) view: View,
-    /// Since when, and why, there has been no answer of a node that has a leader.
+    /// When and why nodes with a leader stopped responding.
     silence: Option<(Instant, Failure)>,
 }
 
@@ -195,18 +195,18 @@ impl<'a> Watch<'a> {
         Ok(Self { client, deadline, view: View { workload: read(&answer)?, answer, rollout: None }, silence: None })
     }
 
-    /// Asks for the workload after a pause. A failure that may pass is only noted.
+    /// Sleeps, then polls the workload. Transient errors are recorded instead of returned.
     pub(super) fn ask_again(&mut self, report: &mut dyn FnMut(Progress<'_>)) -> Result<(), Failure> {
         sleep(ASK_EVERY);
         let request = endpoint::WORKLOAD_SHOW.request(&self.view.workload.name);
-        // The last request may end a moment after the deadline, so that it can still bring the result.
+        // Let the last request run slightly past the deadline, so that it can still return the result.
         let left = self.deadline.map(|deadline| deadline.saturating_duration_since(Instant::now()));
         let limit = left.map_or(SILENCE_MAX, |left| left + Duration::from_secs(2));
         let answer = runtime()?.block_on(async { timeout(limit, self.client.fetch(&request)).await });
         let failure = match answer.unwrap_or_else(|_| Err(Failure::timed_out("the node did not answer in time"))) {
             Ok(mut answer) => {
                 let workload: Workload = read(&answer)?;
-                // The only warning of this page is that the leader did not confirm it.
+                // This endpoint only warns when the leader did not confirm the response.
                 let doubt = answer.warnings.pop().map(Failure::timed_out);
                 if workload.as_of >= self.view.workload.as_of {
                     self.view.answer = answer;
@@ -229,7 +229,7 @@ impl<'a> Watch<'a> {
         self.silence.is_some()
     }
 
-    /// Why the command stops following a change that has not ended, if it does.
+    /// The outcome to report if the command should stop waiting for an unfinished change.
     pub(super) fn gives_up(&self, is_late: bool) -> Option<Outcome> {
         match self.silence.as_ref().filter(|(since, _)| since.elapsed() >= SILENCE_MAX) {
             Some((_, failure)) if failure.kind == Kind::Unreachable => Some(Outcome::Unknown),

@@ -1,12 +1,12 @@
-//! How long a command waits for replicas that run and are not healthy yet: as long as their nodes do.
+//! Extends a command's wait while replicas are running but not yet healthy, for as long as their nodes allow them.
 
 use std::time::Duration;
 
 use postroad_api::{status::workload::ReplicaStatus, types::Workload};
 use postroad_cluster::workload::{check_plan::START_PERIOD_SECONDS, report::ServiceReport};
 
-/// How long a command waits for the services of a project, before its start period. The node gives their order of
-/// start 10 minutes, and the last service then has its own check to pass.
+/// How long a command waits for a project's services, in addition to the start period. The node allows 10 minutes to
+/// start them in order, and the last service must then pass its own check.
 const SERVICES_MAX: Duration = Duration::from_mins(15);
 
 /// The time that a wait has spent on starting replicas.
@@ -17,7 +17,7 @@ pub(super) struct StartTime {
 }
 
 impl StartTime {
-    /// Counts a pause of the wait, if a replica is starting and has time left for that. Returns whether it did.
+    /// Charges `pause` to the start-up allowance if a replica is starting. Returns whether there was time left.
     pub(super) fn spend(&mut self, workload: &Workload, pause: Duration) -> bool {
         let Some(period) = start_period(workload) else { return false };
         let mut services = starting(workload).flat_map(|replica| &replica.services);
@@ -32,13 +32,13 @@ impl StartTime {
 
 /// The workload's start period, if a replica is starting now.
 pub fn start_period(workload: &Workload) -> Option<Duration> {
-    // Time does not help a replica whose port another program holds.
+    // Waiting does not help if another program holds the replica's port.
     starting(workload).find(|replica| replica.port_conflict().is_none())?;
     let chosen = workload.spec.check.as_ref().and_then(|check| check.start_period_seconds);
     Some(Duration::from_secs(chosen.unwrap_or(START_PERIOD_SECONDS).into()))
 }
 
-/// The replicas that are wanted, and have yet to pass their health check.
+/// The replicas that should run but have not passed their health check yet.
 pub fn starting(workload: &Workload) -> impl Iterator<Item = &ReplicaStatus> {
     let replicas = workload.status.iter().filter(|status| status.is_wanted()).flat_map(|status| &status.replicas);
     replicas.filter(|replica| !replica.is_stopping() && (replica.obstacle.is_some() || replica.next_slot.is_some()))

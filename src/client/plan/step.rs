@@ -1,4 +1,4 @@
-//! The steps of a plan, and how each is sent to a node.
+//! The steps of a plan, and the API request that executes each step.
 
 use postroad_api::{
     Failure, Output, endpoint,
@@ -11,10 +11,12 @@ use postroad_cluster::{id::Name, refusal::code, workload::secret::check_uses};
 
 use crate::Client;
 
-/// One request that changes the cluster. It has no `Debug`, because a definition of containers may hold secrets.
+/// One request that changes the cluster. It does not implement `Debug`, because a container definition may contain
+/// secrets.
 ///
-/// A step that replaces a whole resource names the `version` that was read, and the cluster refuses it if there is a
-/// newer one. The other steps depend on nothing that was read: they name only what changes, and the node merges that.
+/// A step that replaces an entire resource includes the `version` that was read, and the cluster rejects it if there is
+/// a newer version. The other steps do not depend on a previous read. They contain only the changes, which the node
+/// merges.
 #[derive(Clone, PartialEq, Eq)]
 pub enum Step {
     AddWorkload(Box<WorkloadAdd>),
@@ -32,10 +34,11 @@ pub enum Step {
     RemoveBalancer(Name),
 }
 
-/// Carries out the steps in their order, and returns the answer to the last. An empty plan has an empty answer.
+/// Executes the steps in order, and returns the last response. An empty plan returns an empty response.
 ///
 /// # Errors
-/// The failure of the first step that fails. The later steps are not sent.
+///
+/// Returns the error of the first step that fails. The remaining steps are not sent.
 pub fn carry_out(client: &Client, steps: &[Step]) -> Result<Output, Failure> {
     let mut answer = Output::default();
     for step in steps {
@@ -45,7 +48,7 @@ pub fn carry_out(client: &Client, steps: &[Step]) -> Result<Output, Failure> {
 }
 
 impl Step {
-    /// The specification that this step gives a workload, and whether its containers get a new definition.
+    /// The workload spec that this step sets, and whether it includes a new container definition.
     pub fn workload(&self) -> Option<(&WorkloadSpec, bool)> {
         match self {
             Self::AddWorkload(new) => Some((&new.spec, new.definition_base64.is_some())),
@@ -57,7 +60,8 @@ impl Step {
     /// Sends the step, and returns once the cluster has accepted it.
     ///
     /// # Errors
-    /// When the node does not answer or the cluster refuses.
+    ///
+    /// Fails if the node does not respond or the cluster rejects the step.
     pub fn carry_out(&self, client: &Client) -> Result<Output, Failure> {
         match self.clone() {
             Self::AddWorkload(new) => {
@@ -90,10 +94,10 @@ impl Step {
     }
 }
 
-/// Adds a hint about UTF-16 when the cluster refuses a secret's value as binary, since it cannot tell the two apart.
+/// Adds a hint about UTF-16 when the cluster rejects a secret's value as binary, because it cannot tell the two apart.
 ///
-/// `SECRET_INVALID` has two causes: the workload asks for its secrets wrongly, or it uses a binary value as a variable.
-/// The first can be checked here. If that check passes, the refusal must be about a value.
+/// `SECRET_INVALID` has two causes: the workload's secret references are invalid, or it uses a binary value as a
+/// variable. The first can be checked here. If that check passes, the error must be about a value.
 pub(super) fn with_conversion_hint(failure: Failure, workload: &str, spec: &WorkloadSpec) -> Failure {
     if failure.code != code::SECRET_INVALID.as_str() || !has_valid_secret_uses(workload, spec) {
         return failure;

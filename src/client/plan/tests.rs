@@ -1,4 +1,4 @@
-//! Planning as tables: what is wanted, what is present, and the steps or the refusal.
+//! Table-driven tests of planning: a desired state and a current state produce either steps or an error.
 
 use postroad_api::{
     Failure,
@@ -28,7 +28,7 @@ fn name() -> Name {
     "api".parse().unwrap()
 }
 
-/// Flags as `flag=value`, with spaces between them.
+/// Parses space-separated `flag=value` pairs.
 fn given(flags: &str) -> Given {
     let mut given = Given::default();
     for (flag, value) in flags.split_whitespace().map(|flag| flag.split_once('=').unwrap()) {
@@ -45,7 +45,7 @@ fn workload(spec: &WorkloadSpec) -> Workload {
     serde_json::from_value(json!({ "name": "api", "spec": spec, "made": 0, "changed": VERSION })).unwrap()
 }
 
-/// A workload in available mode. Each replica is its node and its epoch, and stops if the node ends in `!`.
+/// A workload in available mode. Each replica is a node and an epoch, and is stopping if the node ends in `!`.
 fn status(state: &str, replicas: &[(&str, u64)]) -> WorkloadStatus {
     let replica = |(node, epoch): &(&str, u64)| {
         json!({
@@ -61,7 +61,7 @@ fn status(state: &str, replicas: &[(&str, u64)]) -> WorkloadStatus {
     serde_json::from_value(status).unwrap()
 }
 
-/// The kind of each step with the version that it names, or the refusal.
+/// The kind and expected version of each planned step, or the error.
 fn planned(wanted: Wanted<'_>, present: &Present) -> String {
     let word = |step: &Step| match step {
         Step::AddWorkload(_) | Step::AddServer(_) | Step::AddLink(_) | Step::AddBalancer(_) => "add".to_owned(),

@@ -1,4 +1,4 @@
-//! What an update of a Compose project changes, by service and key. A control node compares the definitions.
+//! Lists what an update changes in a Compose project, by service and key. A control node compares the definitions.
 
 use std::{collections::BTreeSet, path::PathBuf};
 
@@ -18,9 +18,9 @@ use crate::Client;
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Update {
     pub differences: Vec<Difference>,
-    /// What is lost with the files that the command leaves out.
+    /// A warning about settings that are lost because the command omits some of the project's files.
     pub warning: Option<String>,
-    /// For each service that is replaced, a line that says whether it has a gap.
+    /// One line per replaced service, stating whether it will have downtime.
     #[doc(hidden)]
     pub gaps: Vec<String>,
 }
@@ -30,7 +30,7 @@ fn compare(client: &Client, name: &Name, definition_base64: String) -> Result<Co
     crate::answer::read(&answer)
 }
 
-/// What a project was made from. If that was not recorded, the services that it has stay on.
+/// What a project was created from. If that was not recorded, its current services stay enabled.
 pub fn origin(client: &Client, workload: &Workload) -> Result<Origin, Failure> {
     let mut origin = compare(client, &workload.name, String::new())?.origin;
     if origin.files.is_empty() {
@@ -42,7 +42,7 @@ pub fn origin(client: &Client, workload: &Workload) -> Result<Origin, Failure> {
 }
 
 impl Update {
-    /// The update to a draft that was read from `files`, of containers that were made from `origin`.
+    /// Computes the update from containers created from `origin` to a draft that was read from `files`.
     pub fn of(
         client: &Client,
         draft: &Draft,
@@ -53,7 +53,7 @@ impl Update {
         let compared = draft.definition_base64.clone().map(|definition| compare(client, &draft.name, definition));
         let mut differences = compared.transpose()?.unwrap_or_default().differences.into_iter().collect_set();
         let after = draft.spec.containers.as_ref().map_or(&before.images, |containers| &containers.images);
-        // A node of release 0.2.0 names no difference, and the images still show which services come and go.
+        // A 0.2.0 node reports no differences, but the images still show which services are added or removed.
         for service in before.images.keys().chain(after.keys()) {
             let (key, change) = match (before.images.get(service), after.get(service)) {
                 (Some(old), Some(new)) if old.digest == new.digest => continue,
@@ -63,7 +63,7 @@ impl Update {
             };
             differences.insert(Difference { service: service.clone(), key: key.to_owned(), change });
         }
-        // The definition knows the files of a mount only by their digest, and the record says whose they are.
+        // The definition only has a digest of the mounted files. The stored mounts show which service they belong to.
         differences.retain(|difference| !difference.key.starts_with("mounted_files"));
         let mounts = draft.spec.containers.as_ref().map_or(&before.mounts, |containers| &containers.mounts);
         let stays = |service: &String| before.images.contains_key(service) && after.contains_key(service);
@@ -92,7 +92,7 @@ impl Update {
         added.map(|difference| difference.service.as_str()).collect()
     }
 
-    /// Adds which services have a gap when `before` becomes the draft, whose mounts must be settled.
+    /// Adds which services have downtime when `before` is updated to the draft. The draft's mounts must be resolved.
     #[doc(hidden)]
     pub fn add_gaps(&mut self, client: &Client, draft: &Draft, before: &Workload) -> Result<(), Failure> {
         let replaced = gaps::replaced_services(before, &draft.spec, &self.redefined_services());
@@ -106,7 +106,7 @@ impl Update {
         Ok(())
     }
 
-    /// The services whose containers a difference outdates.
+    /// The services whose containers must be replaced because of a difference.
     fn redefined_services(&self) -> BTreeSet<&str> {
         let keeps_containers = |key: &str| {
             key.starts_with("depends_on")
@@ -116,7 +116,7 @@ impl Update {
         outdating.map(|difference| difference.service.as_str()).collect_set()
     }
 
-    /// A line for each difference, for each gap and for the warning, each after a line break.
+    /// One line per difference, gap and warning, each preceded by a newline.
     pub fn lines(&self) -> String {
         let line = |difference: &Difference| {
             let sign = match difference.change {
@@ -142,7 +142,7 @@ fn named(Difference { service, key, .. }: &Difference) -> String {
     printable(&name).into_owned()
 }
 
-/// The warning about the files of `made_from` that are not among `files`. Directories do not count, since an update may
+/// Warns about files in `made_from` that are missing from `files`. Only file names are compared, because an update may
 /// come from another checkout.
 fn loss(made_from: &[String], files: &[PathBuf], differences: &[Difference]) -> Option<String> {
     let mut absent: Vec<&str> = made_from.iter().map(String::as_str).collect();
@@ -153,7 +153,7 @@ fn loss(made_from: &[String], files: &[PathBuf], differences: &[Difference]) -> 
     }
     let lost = differences.iter().filter(|difference| difference.change != KeyChange::Added);
     let lost: Vec<String> = lost.map(named).collect();
-    // The only file of a project can only be replaced.
+    // If the project had only one file, a different file is a replacement rather than an omission.
     (made_from.len() > 1 && !absent.is_empty() && !lost.is_empty()).then(|| {
         format!(
             "this command leaves out {}, from which the workload was made. That may be why this is lost or changed: {}. \

@@ -1,4 +1,4 @@
-//! Waits until a change of a workload has taken effect, for as long as the workload makes progress.
+//! Polls a workload until a change has taken effect, or until the workload stops making progress.
 
 use std::{
     thread::sleep,
@@ -16,54 +16,55 @@ use postroad_core::time::WallTime;
 use super::{goal::Goal, present, starting::StartTime};
 use crate::Client;
 
-/// How long a command waits for the next replica to reach its goal, beside its start period. A node that can start
-/// one does so within seconds.
+/// How long to wait for the next replica to reach its goal, in addition to its start period. A node that is able to
+/// start a replica does so within seconds.
 const WAIT_MAX: Duration = Duration::from_secs(30);
 
-/// How long a command waits after a replica has failed. A replica that fails for several seconds will keep failing.
+/// How long to wait after a replica fails. A replica that fails for several seconds will keep failing.
 const FAILING_MAX: Duration = Duration::from_secs(6);
 
-/// How long a command waits while hosts get images, beside its other waits. Few pulls take longer.
+/// How long to wait for hosts to fetch images, in addition to the other timeouts. Few pulls take longer.
 const PREPARING_MAX: Duration = Duration::from_mins(15);
 
-/// The pause between two answers, by which a wait counts its time.
+/// The polling interval. A wait measures its elapsed time in these intervals.
 #[doc(hidden)]
 pub const ASK_EVERY: Duration = Duration::from_millis(300);
 
-/// When a command says what it waits for. Most changes are done by then.
+/// When a command starts to explain what it is waiting for. Most changes are done by then.
 const EXPLAINED_AFTER: Duration = Duration::from_secs(9);
 
-/// How many answers in a row must show the same replicas running. A program that cannot run has exited by then.
+/// How many consecutive polls must show the same replicas running. A program that cannot run has exited by then.
 const STEADY_ANSWERS: usize = 4;
 
-/// Once the workload runs, a command waits for at most this many answers until another node could take it over. That
-/// needs one step of the leader and one report.
+/// Once the workload is running, the maximum number of polls to wait until another node could take it over. That takes
+/// one step by the leader and one report.
 const SPARE_ANSWERS_MAX: usize = 16;
 
-/// How long a command waits for an original's return, beside the time that replicas have to stop. The longest lease
-/// ends sooner.
+/// How long to wait for an original to be released, in addition to the replicas' stop timeout. Even the longest lease
+/// expires sooner.
 const RETURN_MAX: Duration = Duration::from_secs(90);
 
-/// What happens during a wait.
+/// Progress events during a wait.
 #[derive(Clone, Copy, Debug)]
 pub enum Progress<'a> {
-    /// One of several replicas has begun to serve, or has stopped.
+    /// One of several replicas started or stopped serving.
     Advanced(&'a Workload),
-    /// The wait takes unusually long, which is reported once. Replicas from before the change may still have to stop.
+    /// The wait is taking unusually long. This is reported once. `awaits_stop` means that replicas from before the
+    /// change still have to stop.
     Slow { workload: &'a Workload, awaits_stop: bool },
 }
 
-/// How a wait has ended.
+/// The result of a wait.
 #[derive(Clone, Debug)]
 pub struct Waited {
     pub is_reached: bool,
-    /// The workload as it was last seen. Without a status, the node knows nothing that could be waited for.
+    /// The workload as last seen. If it has no status, the node had nothing to wait for.
     pub workload: Workload,
-    /// The answer that describes it.
+    /// The raw response that describes the workload.
     pub answer: Output,
 }
 
-/// The counts by which a wait sees progress. Several replicas are started, moved and replaced one after the other.
+/// The counters used to detect progress. Replicas are started, moved and replaced one at a time.
 #[derive(Clone, Copy, PartialEq, Eq)]
 struct Counts {
     serving: usize,
@@ -72,8 +73,8 @@ struct Counts {
     is_on_trial: bool,
 }
 
-/// Waits until the workload has reached the goal, or makes no more progress. `before` is its status before the change.
-/// The wait ends at the `deadline` of `--timeout`, if there is one.
+/// Waits until the workload reaches the goal or stops making progress. `before` is its status before the change, and
+/// `deadline` comes from `--timeout`.
 pub fn wait(
     client: &Client,
     name: &Name,
@@ -92,7 +93,7 @@ pub fn wait(
     }
 }
 
-/// What a wait remembers from one answer to the next. It sends no request, so one answer can serve many waits.
+/// The state of a wait between polls. It sends no requests itself, so one response can feed many waits.
 #[doc(hidden)]
 pub struct Wait<'a> {
     before: Option<&'a WorkloadStatus>,
@@ -105,7 +106,7 @@ pub struct Wait<'a> {
     spent: Spent,
 }
 
-/// How much of its patience a wait has used up.
+/// How much of its time and failure budgets a wait has used.
 struct Spent {
     failures: usize,
     start_time: StartTime,
@@ -143,15 +144,15 @@ impl<'a> Wait<'a> {
         }
     }
 
-    /// Takes an answer about a workload that may be held up by others, and returns whether the goal is reached. Neither
-    /// the time nor a failure counts against the workload.
+    /// Returns whether the goal is reached, for a workload that may be blocked by other workloads. Neither elapsed time
+    /// nor failures count against it.
     pub fn is_reached_early(&mut self, workload: &Workload) -> bool {
         let verdict = self.judge(workload, None, &mut |_| {});
         self.spent = Spent::nothing();
         verdict == Some(true)
     }
 
-    /// Takes the next answer. If the wait ends with it, returns whether the goal is reached.
+    /// Processes the next poll result. Returns `None` to keep waiting, and otherwise whether the goal was reached.
     pub fn judge(
         &mut self,
         workload: &Workload,
@@ -190,7 +191,7 @@ impl<'a> Wait<'a> {
             self.last_failure = status.last_failure();
             spent.failures += 1;
         }
-        // A single failure may be an old one, or that of a program which has started before its database.
+        // A single failure may be old, or may come from a program that started before its database.
         let may_still_start = spent.failures <= 1 && spent.start_time.spend(workload, ASK_EVERY);
         let is_failing = spent.failures > 0 && !may_still_start;
         let awaits_stop = counts.from_before > 0;
@@ -221,7 +222,7 @@ impl<'a> Wait<'a> {
             spent.is_explained = true;
             report(Progress::Slow { workload, awaits_stop });
         }
-        // Images do not help a replica that fails.
+        // Waiting for images does not help a failing replica.
         if is_preparing && !is_failing {
             spent.preparing += ASK_EVERY;
         } else if !may_still_start {
@@ -231,7 +232,7 @@ impl<'a> Wait<'a> {
     }
 }
 
-/// How many replicas from before the change still run, on nodes that the change reaches.
+/// The number of replicas from before the change that are still running on nodes that the change can reach.
 fn count_from_before(before: Option<&WorkloadStatus>, status: &WorkloadStatus) -> usize {
     let Some(before) = before else { return 0 };
     let is_from_before = |replica: &&ReplicaStatus| {
@@ -241,9 +242,9 @@ fn count_from_before(before: Option<&WorkloadStatus>, status: &WorkloadStatus) -
     status.replicas.iter().filter(is_from_before).count()
 }
 
-/// Gives a workload's original back, and waits until the cluster has removed the workload, which it does once the
-/// original's node has let go. `report` gets each new reason for waiting. Returns whether the workload is gone, and the last
-/// answer that described it.
+/// Releases a workload's original, and waits until the cluster removes the workload. That happens once the original's
+/// node has released it. `report` receives each new reason for waiting. Returns whether the workload is gone, and the
+/// last response that described it.
 pub fn give_back(
     client: &Client,
     workload: &Workload,

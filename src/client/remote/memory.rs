@@ -1,6 +1,6 @@
-//! What a command has learnt about the hosts of a context, and leaves in a file for the next one.
+//! A cache file that remembers which host of a context to try first, from one command to the next.
 //!
-//! The file only saves time. So a command goes on if it is missing, damaged or cannot be written.
+//! The file is only an optimization. Commands continue if it is missing, corrupt or not writable.
 
 use std::{
     fs::{self, File},
@@ -9,22 +9,22 @@ use std::{
     time::{Duration, SystemTime, UNIX_EPOCH},
 };
 
-/// After a search for a leader has failed, the next one waits this many times as long as it took. Dead hosts make a
-/// search slow, and an outage is when the operator has the least time.
+/// After a failed search for a leader, searching pauses for this multiple of the time that the search took. Dead hosts
+/// make a search slow, and the operator can least afford that during an outage.
 const PAUSE_FACTOR: u32 = 6;
 
-/// The longest such pause, also after the clock was set back.
+/// The maximum pause, even if the clock was set back.
 const PAUSE_MAX: Duration = Duration::from_mins(1);
 
-/// The file has a target and a number.
+/// The size limit of the file, which only holds a target and a number.
 const BYTES_MAX: u64 = 1 << 10;
 
 #[derive(Debug, Default)]
 pub(super) struct Memory {
     file: Option<PathBuf>,
-    /// The target that was chosen last.
+    /// The most recently chosen target.
     pub(super) target: String,
-    /// Until when nobody searches for a leader, in seconds since 1970.
+    /// The Unix time in seconds until which searching for a leader is paused.
     paused_until: u64,
 }
 
@@ -44,7 +44,7 @@ impl Memory {
         (1..=PAUSE_MAX.as_secs()).contains(&self.paused_until.saturating_sub(now()))
     }
 
-    /// Notes that a search has found no leader in so much time.
+    /// Records that a search ran for `took` without finding a leader.
     pub(super) fn pause_search(&mut self, took: Duration) {
         self.paused_until = now() + (took * PAUSE_FACTOR).min(PAUSE_MAX).as_secs();
         self.write();

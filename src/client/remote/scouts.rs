@@ -1,7 +1,8 @@
-//! Finds a host that answers, while the login to an earlier one takes long.
+//! Looks for a responsive host while the login to an earlier host is taking a long time.
 //!
-//! Behind a jump host, no timeout tells a dead host from a slow jump host. So the login goes on, and *scouts* log in to
-//! the next hosts beside it. A scout runs nothing, and leaves ssh's shared connection open for the real login.
+//! Behind a jump host, no timeout can distinguish a dead host from a slow jump host. The login therefore continues
+//! while *scouts* log in to the next hosts in parallel. A scout runs nothing, and leaves ssh's shared connection open
+//! for the real login.
 
 use std::{
     os::unix::process::CommandExt as _,
@@ -13,7 +14,7 @@ use tokio::time::sleep;
 
 use crate::ssh::{Target, terminal};
 
-/// How long each login has before the next one begins. It is what a dead host costs without a jump host.
+/// The delay before the next login starts. It equals the time lost on a dead host without a jump host.
 const HEAD_START: Duration = Duration::from_secs(5);
 
 /// Enough to get past two dead hosts.
@@ -21,7 +22,7 @@ const SCOUTS_MAX: usize = 2;
 
 const POLL: Duration = Duration::from_millis(250);
 
-/// A login that ends when this is dropped.
+/// A trial login, which is killed on drop.
 struct Scout {
     index: usize,
     child: Child,
@@ -30,7 +31,7 @@ struct Scout {
 impl Scout {
     fn start(target: &Target, index: usize) -> Option<Self> {
         let mut command = target.command(&["true"]).ok()?;
-        // Outside the terminal's process group, an ssh that wants to ask is stopped, and takes nobody's answer.
+        // Outside the terminal's process group, an ssh that tries to prompt is stopped and cannot steal input.
         command.process_group(0).stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
         Some(Self { index, child: command.spawn().ok()? })
     }
@@ -42,20 +43,21 @@ impl Scout {
 
 impl Drop for Scout {
     fn drop(&mut self) {
-        // It may have ended already.
+        // It may have exited already.
         let _ = self.child.kill();
         let _ = self.child.wait();
     }
 }
 
-/// The index of the first candidate that takes a login. If none does, the end of the earlier login ends this wait.
+/// Returns the index of the first candidate that accepts a login. If none does, this never returns, and the caller
+/// cancels it when the earlier login finishes.
 pub(super) async fn first_to_answer(targets: &[Target], candidates: &[usize]) -> usize {
     let mut waiting = candidates.iter().copied().take(SCOUTS_MAX);
     let mut scouts: Vec<Scout> = Vec::new();
     let mut next_start = Instant::now() + HEAD_START;
     sleep(HEAD_START).await;
     loop {
-        // A login that waits for the operator's passphrase is not slow.
+        // A login that is waiting for the operator's passphrase does not count as slow.
         if !terminal::is_reading_hidden() {
             for scout in &mut scouts {
                 if scout.has_arrived() {

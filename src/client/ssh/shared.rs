@@ -1,4 +1,5 @@
-//! The options by which commands share one ssh connection to a host, and notice its loss. The user's own settings win.
+//! The ssh options that let commands share one connection per host (multiplexing) and detect when it is lost. The
+//! user's own settings take precedence.
 
 use std::{
     env,
@@ -14,22 +15,22 @@ use postroad_api::Failure;
 
 use super::{Target, last_words};
 
-/// Enough for two lost packets, and short enough to wait for before the next host is tried.
+/// The connect timeout. It survives two lost packets, and is short enough to wait for before trying the next host.
 const CONNECT_SECONDS: u32 = 5;
 
-/// ssh's timeout also runs while it logs in to a jump host, or a proxy opens its tunnel. That can take many seconds.
+/// ssh's connect timeout includes logging in to a jump host or opening a proxy's tunnel, which can take many seconds.
 const JUMP_SECONDS: u32 = 30;
 
-/// At a terminal, a jump host may also ask for a passphrase or a second factor. Its sshd waits no longer for them.
+/// On a terminal, a jump host may also prompt for a passphrase or a second factor. Its sshd does not wait longer.
 const ASKED_JUMP_SECONDS: u32 = 120;
 
-/// ssh gives a connection up after three of these without an answer.
+/// The keepalive interval. ssh disconnects after three keepalives without a response.
 const ALIVE_SECONDS: u32 = 3;
 
-/// How long an unused connection stays open: the pause between two commands of somebody who thinks.
+/// How long an idle connection stays open. It covers the time that a person spends thinking between two commands.
 const PERSIST_SECONDS: u32 = 120;
 
-/// A socket's path has at most 103 bytes on some systems. Its name takes 17, and ssh adds 17 while it makes it.
+/// Some systems limit a socket path to 103 bytes. The file name takes 17, and ssh adds another 17 while creating it.
 const DIRECTORY_BYTES_MAX: usize = 69;
 
 /// How ssh reaches a target.
@@ -41,7 +42,7 @@ pub(super) struct Connection {
     pub(super) user: String,
 }
 
-/// What ssh's configuration says about the target, one setting a line.
+/// Returns ssh's effective configuration for the target, with one setting per line.
 pub(super) fn settings(target: &Target) -> Result<String, Failure> {
     let output = Command::new("ssh").arg("-G").args(target.destination()).stdin(Stdio::null()).output();
     let output = output.map_err(|error| target.not_started(&error))?;
@@ -52,7 +53,7 @@ pub(super) fn settings(target: &Target) -> Result<String, Failure> {
     Ok(String::from_utf8_lossy(&output.stdout).into_owned())
 }
 
-/// The value of a setting, unless it is off.
+/// The value of a setting, or `None` if it is disabled.
 pub(super) fn setting<'a>(settings: &'a str, name: &str) -> Option<&'a str> {
     let value = settings.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
     value.filter(|value| !matches!(*value, "none" | "0"))
@@ -73,7 +74,7 @@ pub(super) fn connection(target: &Target) -> Result<Connection, Failure> {
         }
     }
     if setting(&settings, "controlpath").is_none() {
-        // ssh's own %C leaves out the key. A command with a limited key would then use the connection of another.
+        // ssh's own %C ignores the key, so a command with a restricted key could reuse another key's connection.
         let mut hasher = DefaultHasher::new();
         (&settings, env::var_os("SSH_AUTH_SOCK")).hash(&mut hasher);
         options.push(format!("-ocontrolpath={}/{:016x}", directory()?.display(), hasher.finish()));
@@ -83,7 +84,8 @@ pub(super) fn connection(target: &Target) -> Result<Connection, Failure> {
     Ok(Connection { options, has_jump_host, user })
 }
 
-/// A directory of this user alone. Whoever could put a socket there would get the commands and their secrets.
+/// A private directory for control sockets. Anyone who could put a socket there would receive the commands and their
+/// secrets.
 fn directory() -> Result<PathBuf, Failure> {
     let user = rustix::process::geteuid().as_raw();
     let name = format!("postroad-ssh-{user}");
@@ -94,7 +96,7 @@ fn directory() -> Result<PathBuf, Failure> {
         path.is_absolute() && bytes.len() <= DIRECTORY_BYTES_MAX && bytes.iter().all(is_plain)
     };
     let is_private = |path: &PathBuf| {
-        // Whether it was made just now or earlier, what is there decides.
+        // The directory may already exist. Either way, the check below decides whether it is safe.
         let _ = DirBuilder::new().mode(0o700).create(path);
         fs::symlink_metadata(path)
             .is_ok_and(|found| found.is_dir() && found.uid() == user && found.mode() & 0o777 == 0o700)

@@ -1,7 +1,7 @@
-//! The password that sudo wants on a host: asked for at the terminal, and kept in memory alone.
+//! Handles hosts where sudo requires a password. The password is read from the terminal and only kept in memory.
 //!
-//! A command is first run with `sudo -n`. If that [has failed](has_failed), [`unlock`] gets the password, and the
-//! command is run again as [`launch`] says. The password reaches sudo as the first line of standard input.
+//! A command first runs with `sudo -n`. If that [fails](has_failed), [`unlock`] gets the password, and the command runs
+//! again as specified by [`launch`]. sudo receives the password as the first line of stdin.
 
 use std::{
     collections::BTreeMap,
@@ -12,51 +12,51 @@ use postroad_api::Failure;
 
 use super::{Target, last_words, terminal};
 
-/// As many as sudo gives by default.
+/// The number of password attempts, matching sudo's default.
 const TRIES: usize = 3;
 
-/// Prints [`RAN`], and lets sudo say in English why it would not run a command.
+/// Prints [`RAN`], and makes sudo explain in English why it would not run a command.
 const PROBE: &str = "echo postroad-probe; LC_ALL=C sudo -n -- sh -c :";
 
-/// It is missing from the output if the key has a forced command.
+/// A marker that is missing from the output if the ssh key has a forced command.
 const RAN: &str = "postroad-probe";
 
-/// Succeeds if its input is the password. The input ends there, so sudo gets no second guess.
+/// Succeeds if stdin is the correct password. Stdin ends after it, so sudo makes only one attempt.
 const CHECK: &str = "LC_ALL=C sudo -k -S -p '' -- sh -c :";
 
-/// Runs its arguments as root, after sudo has read the password. The inner shell drops the input up to [`SEPARATOR`],
-/// so the program never gets the password, even if sudo has stopped asking for it.
+/// Runs its arguments as root after sudo reads the password. The inner shell discards stdin up to [`SEPARATOR`], so the
+/// program never sees the password, even if sudo no longer asks for it.
 const WITH_PASSWORD: &str = "PATH=$PATH:/usr/local/sbin:/usr/local/bin:/usr/sbin:/sbin; \
                              p=$(command -v \"$1\") || p=$1; shift; exec sudo -k -S -p '' -- sh -c \
                              'while read -r line; do [ \"$line\" = postroad-input ] && exec \"$@\"; done; exit 1' \
                              sh \"$p\" \"$@\"";
 
-/// What stands between the password and the program's own input.
+/// Separates the password from the program's own input.
 const SEPARATOR: &[u8] = b"\npostroad-input\n";
 
-/// A command parses its targets in many places, and must ask only once. So this belongs to the process.
+/// Process-wide, because a command parses its targets in many places but must only prompt once.
 static PASSWORDS: Mutex<Passwords> = Mutex::new(Passwords { of_targets: BTreeMap::new(), of_users: BTreeMap::new() });
 
 struct Passwords {
-    /// The password that sudo has accepted on each target, or why there is none.
+    /// The password that sudo accepted on each target, or the reason why there is none.
     of_targets: BTreeMap<String, Result<Vec<u8>, String>>,
-    /// What was typed last for each user. It is `None` once the operator has given up.
+    /// The last password entered for each user, or `None` if the operator gave up.
     of_users: BTreeMap<String, Option<Vec<u8>>>,
 }
 
-/// What sudo makes of a password.
+/// The result of trying a password with sudo.
 enum Verdict {
     Accepted,
     Wrong,
-    /// Another password would not help. These are sudo's words.
+    /// A different password would not help. Contains sudo's error message.
     Denied(String),
 }
 
-/// How to run a command on a host. It has no `Debug`, because it may hold a password.
+/// How to run a command on a host. It does not implement `Debug`, because it may contain a password.
 pub struct Launch {
     /// The words for [`Target::command`].
     pub words: Vec<String>,
-    /// What the command must get before its own input. It is one line of a terminal, so it fits into any pipe.
+    /// The bytes to send before the command's own input. This is one line typed on a terminal, so it fits in any pipe.
     pub first_input: Vec<u8>,
 }
 
@@ -77,7 +77,7 @@ fn passwords() -> MutexGuard<'static, Passwords> {
     PASSWORDS.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// The password that sudo has accepted on each target, for a command that this process runs.
+/// The password that sudo accepted on each target, to pass on to a child process.
 #[doc(hidden)]
 pub fn accepted_passwords() -> BTreeMap<String, Vec<u8>> {
     let mut accepted = BTreeMap::new();
@@ -89,13 +89,13 @@ pub fn accepted_passwords() -> BTreeMap<String, Vec<u8>> {
     accepted
 }
 
-/// Takes the [`accepted_passwords`] of the process that runs this one.
+/// Imports the parent process's [`accepted_passwords`].
 #[doc(hidden)]
 pub fn inherit_passwords(accepted: BTreeMap<String, Vec<u8>>) {
     passwords().of_targets.extend(accepted.into_iter().map(|(target, password)| (target, Ok(password))));
 }
 
-/// These words as root if the target was unlocked, and else as they are.
+/// Wraps `words` to run as root if the target was unlocked, and otherwise leaves them unchanged.
 pub fn launch(target: &Target, words: &[&str]) -> Launch {
     let passwords = passwords();
     match passwords.of_targets.get(target.as_str()) {
@@ -104,21 +104,21 @@ pub fn launch(target: &Target, words: &[&str]) -> Launch {
     }
 }
 
-/// Whether the last line of a failed command's errors is from sudo. The rest of that line is in the login's language.
+/// Whether the last line of a failed command's stderr is from sudo. Only checks the prefix, as the rest is localized.
 pub fn has_failed(stderr: &[u8]) -> bool {
     String::from_utf8_lossy(stderr).trim_end().lines().last().is_some_and(|line| line.starts_with("sudo"))
 }
 
-/// The advice by which later commands need no password on this target.
+/// Advice on configuring sudo so that later commands need no password on this target.
 pub fn advice(target: &Target) -> String {
     let user = target.user().unwrap_or_else(|_| "USER".to_owned());
-    // The last rule that matches counts, and sudo reads the files in the order of their names.
+    // The last matching rule wins, and sudo reads the files in alphabetical order.
     format!(
         "put \"{user} ALL=(root) NOPASSWD: /usr/local/bin/postroad, /usr/bin/postroad\" into /etc/sudoers.d/zz-postroad"
     )
 }
 
-/// [`unlock`] for a command that wants to reach the host's node.
+/// Calls [`unlock`] for a command that needs to reach the host's node.
 pub fn unlock_node(target: &Target) -> Result<bool, Failure> {
     unlock(target, |message| {
         let advice = advice(target);
@@ -127,10 +127,10 @@ pub fn unlock_node(target: &Target) -> Result<bool, Failure> {
     })
 }
 
-/// Gets the password that sudo wants on this target. Returns false if sudo wants none, and so has failed for another
-/// reason. `refuse` makes the failure from the reason for which there is no password.
+/// Gets the sudo password for this target. Returns false if sudo does not need a password, which means that it failed
+/// for another reason. If no password is available, `refuse` turns the reason into an error.
 pub fn unlock(target: &Target, refuse: impl Fn(String) -> Failure) -> Result<bool, Failure> {
-    // The lock is held while the operator is asked, so that other hosts wait for the same answer.
+    // Hold the lock while prompting, so that other hosts wait for the same password.
     let mut passwords = passwords();
     if !passwords.of_targets.contains_key(target.as_str()) {
         let probe = target.consult(&["sh", "-c", PROBE], &[])?;
@@ -153,8 +153,8 @@ pub fn unlock(target: &Target, refuse: impl Fn(String) -> Failure) -> Result<boo
 }
 
 impl Passwords {
-    /// Tries what was typed for the same user on another host, and then asks. The inner error says why no password
-    /// works, and the outer one that the host was lost.
+    /// Tries the password entered for the same user on another host, and then prompts. The inner error explains why no
+    /// password works. The outer error means that the connection to the host was lost.
     fn find(
         &mut self,
         target: &Target,
@@ -192,7 +192,7 @@ impl Passwords {
     }
 }
 
-/// The first words are those of sudo, and the second those of sudo-rs.
+/// The first message comes from sudo, and the second from sudo-rs.
 fn wants_password(stderr: &[u8]) -> bool {
     let text = String::from_utf8_lossy(stderr);
     text.contains("a password is required") || text.contains("interactive authentication is required")
@@ -220,7 +220,7 @@ mod tests {
 
     #[test]
     fn a_password_is_asked_for_once_and_tried_only_for_the_same_user() {
-        // Each host is its user and its password. An empty answer gives up.
+        // Each host is written as user:password. Entering an empty password aborts.
         for (hosts, typed, expected) in [
             ("ann:a ann:a ann:a", &["a"][..], "yes yes yes"),
             ("ann:a ann:a", &["x", "a"], "yes yes"),

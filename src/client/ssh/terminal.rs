@@ -1,4 +1,4 @@
-//! The operator's terminal, on which a login asks for secrets.
+//! Prompts for secrets on the operator's terminal during a login.
 //!
 //! Like ssh, this uses `/dev/tty`, because a command's standard input may carry data.
 
@@ -8,13 +8,14 @@ use std::{
     process::{Command, Stdio},
 };
 
-/// Shows its argument, and prints the line that is typed. The traps restore the terminal also after Ctrl-C, which ends
-/// this process without running its destructors. `printf` is part of the shell, so no command line has the secret.
+/// A script that prompts with its argument and prints the line that was typed. The traps restore the terminal even
+/// after Ctrl-C, which kills this process without running destructors. `printf` is a shell builtin, so the secret never
+/// appears on a command line.
 const READ_HIDDEN: &str = "before=$(stty -g) || exit; trap 'stty \"$before\"; echo >&2' EXIT; \
                            trap 'exit 1' HUP INT QUIT TERM; stty -echo icanon icrnl isig || exit; \
                            printf %s \"$1\" >&2; IFS= read -r line && printf %s \"$line\"";
 
-/// The terminal, if somebody would see a question there.
+/// Opens the terminal, if someone would see a prompt there.
 pub(super) fn open() -> Option<File> {
     if !io::stderr().is_terminal() {
         return None;
@@ -22,7 +23,7 @@ pub(super) fn open() -> Option<File> {
     File::open("/dev/tty").ok()
 }
 
-/// Asks for a line without showing it. There is none without a terminal, or if the answer is empty.
+/// Prompts for a line with echo disabled. Returns `None` if there is no terminal or the line is empty.
 pub(super) fn read_hidden(prompt: &str) -> Option<Vec<u8>> {
     let mut shell = Command::new("sh");
     shell.args(["-c", READ_HIDDEN, "sh", prompt]).stdin(open()?).stderr(Stdio::inherit());
@@ -33,7 +34,7 @@ pub(super) fn read_hidden(prompt: &str) -> Option<Vec<u8>> {
     Some(output.stdout)
 }
 
-/// Whether some program is asking for a secret: the terminal reads whole lines, and does not show them.
+/// Whether some program is prompting for a secret, judging by the terminal being in line mode with echo disabled.
 pub(crate) fn is_reading_hidden() -> bool {
     let Some(terminal) = open() else { return false };
     let Ok(output) = Command::new("stty").arg("-a").stdin(terminal).output() else { return false };

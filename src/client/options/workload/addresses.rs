@@ -1,4 +1,4 @@
-//! The options for where a workload is reached, and what is probably a mistake in its addresses.
+//! Workload options for ports and addresses, and warnings about likely mistakes in them.
 
 use std::collections::BTreeMap;
 
@@ -36,7 +36,7 @@ pub(super) const OPTIONS: &[Entry] = &[
         "connections from the nodes in [from] are forwarded to this port",
     ))
     .parameter("port", ParameterKind::Number, "The port inside the container"),
-    // The command that sends the workload turns it into addresses of nodes.
+    // The command expands these URLs into per-node addresses before it sends the workload.
     Entry::new(
         "url",
         "URL",
@@ -125,7 +125,8 @@ fn check_url(text: &str) -> Result<(), String> {
     }
 }
 
-/// A node accepts requests at several addresses, and connections at one. The cluster refuses more.
+/// Adds an address to a node. A node can have several HTTP addresses but only one TCP address, which the cluster
+/// enforces.
 fn add(spec: &mut WorkloadSpec, text: &str) -> Result<(), String> {
     let (node, address) = text.split_once('=').ok_or(FORMS)?;
     let all = spec.from.get(node).map_or_else(|| address.to_owned(), |known| format!("{known} {address}"));
@@ -133,7 +134,7 @@ fn add(spec: &mut WorkloadSpec, text: &str) -> Result<(), String> {
     Ok(())
 }
 
-/// A line for each node, in the order of the nodes' names.
+/// One line per node, sorted by node name.
 fn show(spec: &WorkloadSpec) -> Vec<Line> {
     let line = |(node, listen): (&String, &String)| {
         let how = if HttpAddresses::new(listen).is_some() { "HTTP requests" } else { "programs" };
@@ -146,7 +147,7 @@ fn http(text: &str) -> Vec<HttpAddress> {
     HttpAddresses::new(text).and_then(|addresses| addresses.parse().ok()).unwrap_or_default()
 }
 
-/// Warns about paths that are valid, but probably do not do what their author meant.
+/// Warns about paths that are valid but probably unintended.
 pub fn odd_paths(from: &BTreeMap<String, String>) -> Vec<String> {
     let warning = |(node, address): (&String, HttpAddress)| {
         let advice = if address.path.contains(",http") {
@@ -162,8 +163,8 @@ pub fn odd_paths(from: &BTreeMap<String, String>) -> Vec<String> {
     all.filter_map(warning).collect()
 }
 
-/// Warns about the HTTP addresses that a change removes from a node. `--from` replaces all addresses of its node, so
-/// somebody who means to add one could take a site down without noticing.
+/// Warns about HTTP addresses that a change removes from a node. `--from` replaces all of a node's addresses, so a user
+/// who meant to add one could take a site down without noticing.
 pub fn replaced(before: &BTreeMap<String, String>, after: &BTreeMap<String, String>) -> Vec<String> {
     let warning = |(node, old): (&String, &String)| {
         let kept = http(after.get(node)?);

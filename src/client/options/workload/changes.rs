@@ -1,4 +1,4 @@
-//! Describes what differs between two versions of a workload.
+//! Formats the differences between two versions of a workload for display.
 
 use postroad_api::types::WorkloadSpec;
 use postroad_cluster::printable::printable;
@@ -6,7 +6,7 @@ use postroad_cluster::printable::printable;
 use super::{TABLE, containers::pinned, export, mounts::describe, table::EXPORT_ORDER, values::name_of};
 use crate::options::{Argument, Difference, arranged, difference};
 
-/// A line for each change. `is_redefined` says that the containers get a new definition with them.
+/// One line per change. `is_redefined` means that the change also includes a new container definition.
 pub fn changes(before: Option<&WorkloadSpec>, after: &WorkloadSpec, is_redefined: bool) -> String {
     let Difference { gone, new } = match before {
         Some(before) => difference(&arranged(&TABLE, EXPORT_ORDER), before, after),
@@ -24,7 +24,7 @@ pub fn changes(before: Option<&WorkloadSpec>, after: &WorkloadSpec, is_redefined
     lines.iter().map(|line| printable(line)).collect::<Vec<_>>().join("\n")
 }
 
-/// What differs between two revisions, in one line.
+/// A one-line summary of the differences between two revisions.
 pub fn summary(before: &WorkloadSpec, after: &WorkloadSpec) -> String {
     let old = export(before);
     let new = export(after);
@@ -33,7 +33,7 @@ pub fn summary(before: &WorkloadSpec, after: &WorkloadSpec) -> String {
         flag @ ("secret-file" | "secret-env") => format!("{flag} {}", argument.text()),
         flag => flag.to_owned(),
     };
-    // The line of a new pin names its image.
+    // Skip `image`, because the entry for the new pin already shows it.
     let set = new.iter().filter(|argument| !old.contains(argument) && argument.flag != "image");
     let set = set.map(|argument| format!("{} {}", argument.flag, argument.text()).trim_end().to_owned());
     let gone = old.iter().map(key).filter(|gone| new.iter().all(|argument| key(argument) != *gone));
@@ -49,7 +49,7 @@ pub fn summary(before: &WorkloadSpec, after: &WorkloadSpec) -> String {
     if all.is_empty() { "rolled out again".to_owned() } else { all.join(", ") }
 }
 
-/// What differs in the containers, and has no flag.
+/// Changes to the containers that do not correspond to a flag.
 fn of_containers(before: Option<&WorkloadSpec>, after: &WorkloadSpec) -> Vec<String> {
     let Some(after) = &after.containers else { return Vec::new() };
     let before = before.and_then(|before| before.containers.as_ref());

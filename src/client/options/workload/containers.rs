@@ -1,5 +1,5 @@
-//! The options for a workload of containers. Images and a project's definition take a host's help, so the command that
-//! sends the workload resolves `--image`, `--compose` and `--host`.
+//! Workload options for containers. Resolving images and project definitions requires a host, so `--image`, `--compose`
+//! and `--host` are handled by the command that sends the workload.
 
 use postroad_api::{format::bytes, types::WorkloadSpec};
 use postroad_cluster::{
@@ -16,7 +16,7 @@ use super::{
 };
 use crate::options::{Key, KeyKind, Kind, Line, ParameterKind, Removal, Rule, Show};
 
-/// The kinds that `--kind` chooses between. `--compose` makes the third.
+/// The values of `--kind`. The third kind is selected by `--compose`.
 const KINDS: [&str; 2] = [ContainerKind::Container.as_str(), ContainerKind::Deployment.as_str()];
 
 pub(super) const OPTIONS: &[Entry] = &[
@@ -289,7 +289,7 @@ fn links(spec: &WorkloadSpec) -> Vec<String> {
     links.map(|(name, port)| port.map_or_else(|| named(name), |port| format!("{}:{port}", named(name)))).collect()
 }
 
-/// An image with the beginning of its digest, and in a project with its service.
+/// Formats an image with its short digest, prefixed with its service in a Compose project.
 pub fn pinned(service: &str, image: &PinnedImage) -> String {
     let digest: String = image.digest.trim_start_matches("sha256:").chars().take(12).collect();
     let service = if service.is_empty() { String::new() } else { format!("{service}: ") };

@@ -1,4 +1,4 @@
-//! The options for where a process keeps data, and how data is copied to a standby.
+//! Workload options for data directories and for copying data to a standby.
 
 use postroad_api::types::WorkloadSpec;
 use postroad_cluster::workload::{
@@ -148,7 +148,7 @@ pub fn has_standby(spec: &WorkloadSpec) -> bool {
     spec.on.len() > 1 && has_data(spec)
 }
 
-/// An absolute path in its one spelling, since a shell completes a directory with a slash.
+/// Normalizes an absolute path, because shell completion adds a trailing slash to directories.
 fn directory(text: &str) -> Result<String, String> {
     let parts: Vec<&str> = text.split('/').filter(|part| !["", "."].contains(part)).collect();
     if !text.starts_with('/') || parts.contains(&"..") {
@@ -165,7 +165,7 @@ fn take_off(spec: &mut WorkloadSpec, text: &str) -> Result<(), String> {
     Ok(())
 }
 
-/// Milliseconds as `--max-pause` takes them.
+/// Formats milliseconds as a value for `--max-pause`.
 pub fn seconds(ms: u64) -> String {
     format!("{}.{:03}", ms / 1_000, ms % 1_000).trim_end_matches('0').trim_end_matches('.').to_owned()
 }
@@ -181,7 +181,7 @@ fn pause(text: &str) -> Result<Option<u32>, String> {
     }
 }
 
-/// Ages as `--keep-earlier` takes them.
+/// Formats ages as a value for `--keep-earlier`.
 fn written_ages(seconds: &[u32]) -> String {
     if seconds.is_empty() {
         return "none".to_owned();
@@ -189,7 +189,7 @@ fn written_ages(seconds: &[u32]) -> String {
     seconds.iter().map(u32::to_string).collect::<Vec<_>>().join(",")
 }
 
-/// The default is not stored, so that naming it works below format level 4.
+/// Parses `--keep-earlier`. The default is not stored, so that passing it explicitly works below format level 4.
 fn ages(text: &str) -> Result<Option<Vec<u32>>, String> {
     if text.is_empty() {
         return Ok(None);

@@ -1,4 +1,4 @@
-//! How the flags of a command or a file change a workload, with the rules that hold between its options.
+//! Applies flags from a command or a file to a workload, and enforces the rules that involve several options.
 
 use std::path::{Path, PathBuf};
 
@@ -19,7 +19,7 @@ use super::{
 };
 use crate::options::{self, Given, Rule};
 
-/// What a command or a file says of a workload.
+/// The workload options provided on the command line or in a file.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Flags(Given);
 
@@ -34,7 +34,7 @@ impl Flags {
         self.0.has(flag)
     }
 
-    /// The same flags with one more.
+    /// Returns a copy with one more flag.
     #[doc(hidden)]
     #[must_use]
     pub fn with(&self, flag: &str, value: &str) -> Self {
@@ -51,7 +51,7 @@ impl Flags {
         self.0.paths("compose").into_iter().map(Path::to_path_buf).collect()
     }
 
-    /// The values of a flag, in their order.
+    /// The values of a flag, in the order given.
     #[doc(hidden)]
     pub fn values(&self, flag: &str) -> Vec<&str> {
         self.0.values(flag)
@@ -69,12 +69,12 @@ impl Flags {
         self.0.one("kind").map(containers::kind)
     }
 
-    /// Whether images are to be pinned.
+    /// Whether the flags specify images that need to be pinned.
     pub fn has_source(&self) -> bool {
         self.has("image") || self.has("compose")
     }
 
-    /// The kind of a new workload's containers; nothing for a process.
+    /// The container kind of a new workload, or `None` for a process.
     pub fn new_kind(&self) -> Option<ContainerKind> {
         if self.has("compose") {
             Some(ContainerKind::Compose)
@@ -83,17 +83,18 @@ impl Flags {
         }
     }
 
-    /// A new workload as the flags describe it: one of containers if it has a kind, and still without its images.
+    /// Builds the spec of a new workload from the flags. If `kind` is set, it is a container workload whose images are
+    /// not yet resolved.
     pub fn new_spec(&self, kind: Option<ContainerKind>) -> Result<WorkloadSpec, Failure> {
         let mut spec = empty(kind);
-        // Two slots are two replicas, which strict mode does not allow (AV-12).
+        // Two slots mean two replicas, which strict mode does not allow (AV-12).
         spec.policy.available_mode = WorkloadKind::new(kind).updates_in_second_slot();
         self.set(&mut spec)?;
         Ok(spec)
     }
 
-    /// Changes a workload by the flags and the removals. Secrets are removed first, so that one command can give a
-    /// secret another file or variable.
+    /// Applies the flags, including removal flags, to a workload. Secrets are removed first, so that one command can
+    /// move a secret to another file or variable.
     pub fn change(&self, name: &Name, spec: &mut WorkloadSpec) -> Result<(), Failure> {
         let absent = |what: String| {
             Failure::usage(format!("{name} {what}")).hint(format!("See its definition: postroad workload show {name}"))
@@ -101,7 +102,7 @@ impl Flags {
         let removals = || TABLE.iter().filter_map(|field| field.removal);
         for removal in removals().filter(|removal| removal.flag == secrets::REMOVAL) {
             let names = self.0.values(removal.flag);
-            // An undo names a secret once for each of its files and variables.
+            // Skip duplicates, because an undo command lists a secret once for each of its files and variables.
             for (_, secret) in names.iter().enumerate().filter(|(place, secret)| !names[..*place].contains(secret)) {
                 (removal.remove)(spec, secret).map_err(absent)?;
             }
@@ -133,8 +134,8 @@ impl Flags {
         Ok(())
     }
 
-    /// Resets the options that others have made meaningless. An option that the command has given is never reset, and
-    /// the cluster refuses it if it does not fit.
+    /// Resets options that no longer apply because of other options. An option that was given explicitly is never
+    /// reset, and the cluster rejects it if it conflicts.
     fn settle(&self, spec: &mut WorkloadSpec, was_strict: bool) {
         let reset = |flag: &str, value: &mut u32, default: u32| *value = if self.has(flag) { *value } else { default };
         let policy = &mut spec.policy;
@@ -147,14 +148,15 @@ impl Flags {
             reset("surge", &mut policy.max_surge, default.max_surge);
             if policy.mode().needs_lease() {
                 reset("replace-after", &mut policy.replace_after_seconds, default.replace_after_seconds);
-                // Nothing serves while a strict replica drains, so a long drain time is not kept from another mode.
+                // Nothing serves while a strict replica drains, so do not carry over a long drain time from another
+                // mode.
                 if !was_strict {
                     reset("drain", &mut policy.drain_seconds, default.drain_seconds);
                 }
             }
         }
 
-        // An automatic promotion has both limits or none.
+        // Automatic promotion needs both limits, so clearing one also clears the other.
         if ["promote-after", "max-loss"].iter().any(|flag| self.0.one(flag) == Some("")) {
             if !self.has("promote-after") {
                 spec.data.promote_after_seconds = None;
@@ -165,7 +167,7 @@ impl Flags {
         }
 
         let mut check = spec.check.take().unwrap_or_default();
-        // A kind of check replaces the previous kind.
+        // A new kind of health check replaces the previous kind.
         let has_command = self.0.one("health-command").is_some_and(|command| !command.is_empty());
         if self.has("health") || self.has("health-tcp") || has_command {
             if !self.has("health") {
@@ -193,7 +195,7 @@ impl Flags {
         spec.check = (check != CheckSpec::default()).then_some(check);
     }
 
-    /// Refuses the flags that do not fit the workload.
+    /// Rejects flags that are invalid for the workload.
     pub fn check(&self, name: &Name, spec: &WorkloadSpec) -> Result<(), Failure> {
         self.check_kind(name, spec.kind())?;
         let Some(run) = self.0.one("run") else { return Ok(()) };
@@ -205,10 +207,10 @@ impl Flags {
             .map_err(|reason| Failure::usage(format!("the value of --run is invalid: {reason}")))
     }
 
-    /// Refuses the flags that do not apply to a workload of this kind.
+    /// Rejects flags that do not apply to this kind of workload.
     pub fn check_kind(&self, name: &Name, kind: Option<ContainerKind>) -> Result<(), Failure> {
         let spec = empty(kind);
-        // A project has no one image to show or export, but takes a new version of one of its images.
+        // A project has no single image to show or export, but `--image` can update one of its images.
         let applies = |field: &Entry| (field.applies)(&spec) || field.flag == "image" && kind.is_some();
         let Some(field) = TABLE.iter().find(|field| self.has(field.flag) && !applies(field)) else {
             return Ok(());
@@ -226,8 +228,8 @@ impl Flags {
         Err(Failure::usage(format!("--{} does not apply to {name}, which is {what}", field.flag)).hint(hint))
     }
 
-    /// Refuses what `adopt` cannot give the original, which becomes the first replica as it runs. `spec` is the new
-    /// workload without containers.
+    /// Rejects options that need a restart, because `adopt` takes over the running original as the first replica.
+    /// `spec` is the new workload without its containers.
     pub fn refuse_restart(&self, name: &Name, spec: &WorkloadSpec) -> Result<(), Failure> {
         let needs_restart =
             |flag: &&str| TABLE.iter().any(|field| field.flag == *flag && field.rules.contains(&Rule::NeedsRestart));

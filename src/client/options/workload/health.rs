@@ -1,4 +1,4 @@
-//! The options for a replica's health check, and for what comes before a new revision and proves it.
+//! Workload options for health checks, the trial period of a new revision, and the command that runs before a rollout.
 
 use postroad_api::types::WorkloadSpec;
 use postroad_cluster::workload::{
@@ -185,8 +185,8 @@ fn check_mut(spec: &mut WorkloadSpec) -> &mut CheckSpec {
     spec.check.get_or_insert_default()
 }
 
-/// The argument that undoes a new health check: this flag with an empty value. None is needed if the workload had a
-/// check before, because setting that one again replaces the new one.
+/// The argument that undoes adding a health check: this flag with an empty value. It is not needed if the workload had
+/// a check before, because restoring that check replaces the new one.
 fn clear_kind(before: &WorkloadSpec, flag: &'static str) -> Option<Argument> {
     let CheckSpec { tcp, command, .. } = check(before);
     (before.health.is_none() && !tcp && command.is_none()).then(|| Argument::new(flag, ""))

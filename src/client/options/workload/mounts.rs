@@ -1,4 +1,4 @@
-//! The option that declares the kind of a mount, and the lines that list a workload's mounts.
+//! The `--mount` option, which declares the kind of a mount, and the formatting of a workload's mounts.
 
 use postroad_api::types::WorkloadSpec;
 use postroad_cluster::{
@@ -56,7 +56,7 @@ fn declaration(text: &str) -> Result<(&str, Option<MountKind>), String> {
     if known.is_none() && !kind.is_empty() { Err(wrong()) } else { Ok((word, known)) }
 }
 
-/// A mount with its kind, and what it is on the node.
+/// Describes a mount: its location, its kind, and its source on the node.
 pub fn describe(mount: &Mount) -> String {
     let what = match mount.kind {
         MountKind::Data => format!("in {}", mount.storage()),

@@ -1,4 +1,4 @@
-//! The options for how many replicas a workload has, and how they are replaced.
+//! Workload options for the number of replicas, failover, and how replicas are replaced.
 
 use postroad_api::types::WorkloadSpec;
 use postroad_cluster::workload::{
@@ -17,8 +17,8 @@ use crate::options::{Key, KeyKind, Kind, Line, ParameterKind, Rule, Show};
 
 const SPEEDS: [&str; 3] = [FailoverSpeed::Fast.as_str(), FailoverSpeed::Normal.as_str(), FailoverSpeed::Slow.as_str()];
 
-/// The modes of a workload with one replica. Strict mode never runs two at once, and available mode avoids a gap
-/// instead.
+/// The modes of a single-replica workload. Strict mode never runs two replicas concurrently. Available mode allows that
+/// to avoid downtime.
 const MODES: [&str; 2] = ["strict", "available"];
 
 const DEFAULT: Policy = Policy::STRICT;
@@ -30,7 +30,7 @@ pub(super) const OPTIONS: &[Entry] = &[
         Kind::Choice(&SPEEDS),
         "How soon another node takes over the only replica: after 8, 15 or 40 s. With faster failover, a shorter \
          network outage is enough to stop the replica [default: fast, or slow with data]",
-        // A new workload with a standby would be slow without the flag.
+        // Always export the flag for a workload with a standby, where the default is `slow`.
         |spec| one((spec.failover != FailoverSpeed::default() || has_standby(spec)).then_some(spec.failover.as_str())),
         |spec, text| put(&mut spec.failover, speed(text)),
     )
@@ -50,7 +50,7 @@ pub(super) const OPTIONS: &[Entry] = &[
         Kind::Text,
         "How many replicas run at a time, each on a different node [default: 1, in strict mode]",
         |spec| unless(DEFAULT.replicas, spec.policy.replicas),
-        // An empty value asks for no replicas, which the cluster refuses.
+        // An empty value means zero replicas, which the cluster rejects.
         |spec, text| put(&mut spec.policy.replicas, positive(text).map(Option::unwrap_or_default)),
     )
     .aliases(&["copies"])
@@ -231,7 +231,7 @@ fn speed(text: &str) -> Result<FailoverSpeed, String> {
 fn mode(spec: &WorkloadSpec) -> Option<&'static str> {
     match spec.policy.mode() {
         Mode::Available => Some(MODES[1]),
-        // A new deployment would be in available mode without the flag.
+        // Export the flag for a deployment, where the default is available mode.
         Mode::Strict => WorkloadKind::new(spec.kind()).updates_in_second_slot().then_some(MODES[0]),
         Mode::Replicated => None,
     }

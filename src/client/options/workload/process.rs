@@ -1,4 +1,4 @@
-//! The options for how a replica's process is started, stopped and restarted.
+//! Workload options for starting, stopping and restarting a replica's process.
 
 use postroad_api::types::WorkloadSpec;
 use postroad_cluster::workload::{
@@ -119,7 +119,7 @@ pub(super) const OPTIONS: &[Entry] = &[
         Kind::Text,
         "The signal that asks a replica to stop [default: TERM]",
         |spec| one(spec.process.stop_signal),
-        // The default is not stored, so that naming it begins no rollout and works at format level 1.
+        // The default is not stored, so that passing it explicitly starts no rollout and works at format level 1.
         |spec, text| {
             put(&mut spec.process.stop_signal, Ok(signal(text)?.filter(|signal| *signal != ProcessSignal::default())))
         },

@@ -1,4 +1,4 @@
-//! The options for what a workload runs, on which nodes, and within which limits.
+//! Workload options for the command, its environment, the allowed nodes and resource limits.
 
 use postroad_api::{format::bytes, types::WorkloadSpec};
 use postroad_cluster::workload::{
@@ -160,7 +160,7 @@ pub(super) const OPTIONS: &[Entry] = &[
     )),
 ];
 
-/// The word for every node that runs workloads.
+/// The value of `--on` that allows every node that runs workloads.
 const ANY: &str = "any";
 
 fn command(spec: &WorkloadSpec) -> Option<String> {

@@ -1,4 +1,4 @@
-//! The options that give a workload's replicas secrets.
+//! Workload options that pass secrets to replicas as files or environment variables.
 
 use postroad_api::types::WorkloadSpec;
 use postroad_cluster::{
@@ -13,7 +13,7 @@ use super::{
 };
 use crate::options::{Argument, Key, KeyKind, Kind, Line, Removal, Rule, Section, SectionValues, Show};
 
-/// The flag that takes a secret away, however the replicas get it.
+/// The flag that removes a secret, whether it is passed as a file or as a variable.
 pub(super) const REMOVAL: &str = "no-secret";
 
 pub(super) const OPTIONS: &[Entry] = &[
@@ -107,8 +107,8 @@ fn variable(SecretUse { name, target, .. }: &SecretUse) -> Option<String> {
     }
 }
 
-/// The secret's name and its file, which has the same name unless the text gives another. A service may stand before
-/// either of the two.
+/// Parses a secret's name and file name. The file name defaults to the secret's name, and either may have a `SERVICE:`
+/// prefix.
 fn as_file(text: &str) -> (&str, SecretTarget) {
     let Some((name, file)) = text.split_once('=') else {
         let name = text.split_once(':').map_or(text, |(_, name)| name);
@@ -120,7 +120,7 @@ fn as_file(text: &str) -> (&str, SecretTarget) {
     }
 }
 
-/// Keeps the secrets in the order of their targets, so that the order of the flags makes no new revision.
+/// Adds a secret. The list is sorted by target, so that reordering the flags does not create a new revision.
 fn add(spec: &mut WorkloadSpec, name: &str, target: SecretTarget) -> Result<(), String> {
     let name = name.parse().map_err(|_| "give the name of a secret, as postroad secret list shows it")?;
     spec.secrets.push(SecretUse::newest(name, target));

@@ -1,6 +1,6 @@
-//! Joins a workload's options into one table, and says in which order each output lists them.
+//! Combines all workload options into one table, and defines the order in which each output lists them.
 //!
-//! The help has the order of [`TABLE`]. Where another output has its own order, a new option takes the place of `*`.
+//! The help uses the order of [`TABLE`]. In outputs that have their own order, unlisted options appear at the `*`.
 
 use postroad_api::types::WorkloadSpec;
 use postroad_cluster::id::Name;
@@ -21,7 +21,7 @@ const GROUPS: [&[Entry]; 10] = [
     secrets::OPTIONS,
 ];
 
-/// Every option, in the order of the help.
+/// All options, in help order.
 pub static TABLE: [Entry; options::count(&GROUPS)] = arranged(&options::joined(&GROUPS), &["run", "on", "*"]);
 
 /// The order of the removal flags in the help.
@@ -35,7 +35,7 @@ pub const FILE_ORDER: &[&str] = &[
     "health-start-period", "*", "memory", "cpu", "tasks",
 ];
 
-/// The order of the flags in an exported command, a difference and an undo.
+/// The order of the flags in exported commands, diffs and undo commands.
 #[rustfmt::skip]
 pub(super) const EXPORT_ORDER: &[&str] = &[
     "image", "kind", "service", "tie", "link", "run", "on", "env", "memory", "cpu", "tasks", "port", "from", "failover",
@@ -50,8 +50,8 @@ const SHOW_ORDER: &[&str] = &[
     "replace-after", "max-unavailable", "surge", "drain", "health", "protocol", "reserved", "*", "failback", "from",
 ];
 
-/// The arguments that describe a workload. Defaults are left out, and so are the files of a Compose project, whose
-/// names the cluster does not know.
+/// The arguments that describe a workload. They omit defaults, and also Compose files, because the cluster does not
+/// know their names.
 pub fn export(spec: &WorkloadSpec) -> Vec<Argument> {
     options::export(&arranged(&TABLE, EXPORT_ORDER), spec)
 }
@@ -61,7 +61,7 @@ pub fn command_line(name: &Name, spec: &WorkloadSpec) -> String {
     format!("postroad workload add {name}{}", written(&export(spec)))
 }
 
-/// Arguments as a shell reads them, each after a space.
+/// Quotes arguments for a shell, each with a leading space.
 pub fn written(arguments: &[Argument]) -> String {
     arguments.iter().map(Argument::written).collect()
 }

@@ -1,4 +1,4 @@
-//! The options for how ingresses and relays treat a workload's traffic.
+//! Workload options that control how ingress nodes and relays handle the workload's traffic.
 
 use postroad_api::{format::bytes, types::WorkloadSpec};
 use postroad_cluster::workload::request::ReplicaProtocol;

@@ -1,4 +1,4 @@
-//! Reads and writes the values that several options of a workload share. An empty text stands for the default.
+//! Parsing and formatting helpers shared by workload options. An empty string means the default value.
 
 use postroad_api::types::WorkloadSpec;
 use postroad_cluster::printable::printable;
@@ -8,18 +8,18 @@ use crate::options::{Field, Line};
 /// One option of a workload.
 pub type Entry = Field<WorkloadSpec>;
 
-/// Stores a value that was parsed.
+/// Stores a parsed value, or returns the parse error.
 pub(super) fn put<T>(place: &mut T, parsed: Result<T, String>) -> Result<(), String> {
     *place = parsed?;
     Ok(())
 }
 
-/// The values of an option that has at most one.
+/// The value list of a single-valued option.
 pub(super) fn one(value: Option<impl ToString>) -> Vec<String> {
     value.map_or_else(Vec::new, |value| vec![value.to_string()])
 }
 
-/// The lines of an option that has at most one.
+/// The `show` lines of an option that prints at most one line.
 pub(super) fn line(label: &'static str, text: Option<impl AsRef<str>>) -> Vec<Line> {
     text.map_or_else(Vec::new, |text| vec![(label, printable(text.as_ref()).into_owned())])
 }
@@ -28,19 +28,19 @@ pub(super) fn filled(text: &str) -> Option<String> {
     (!text.is_empty()).then(|| text.to_owned())
 }
 
-/// Reads a key of a file without the spaces around it.
+/// Reads the value of a key in a file, trimming surrounding whitespace.
 #[allow(clippy::unnecessary_wraps, reason = "every reader of a key has this type")]
 pub(super) fn trimmed(text: &str) -> Result<Vec<String>, String> {
     Ok(vec![text.trim().to_owned()])
 }
 
-/// The items of a text that has commas or spaces between them.
+/// Splits a string on commas and whitespace.
 pub(super) fn items(text: &str) -> Vec<String> {
     let items = text.split(|letter: char| letter == ',' || letter.is_whitespace());
     items.filter_map(filled).collect()
 }
 
-/// What stands before the first `=`.
+/// The part before the first `=`.
 pub(super) fn name_of(text: &str) -> &str {
     text.split_once('=').map_or(text, |(name, _)| name)
 }
@@ -50,13 +50,13 @@ pub(super) fn words(text: &str) -> Result<Vec<String>, String> {
     shlex::split(text).ok_or_else(|| "a quote is not closed".to_owned())
 }
 
-/// Words as a shell reads them.
+/// Joins words with shell quoting.
 pub fn quoted(words: &[String]) -> String {
-    // Only a zero byte cannot be quoted, and no command has one.
+    // Quoting only fails on a NUL byte, which no command contains.
     shlex::try_join(words.iter().map(String::as_str)).unwrap_or_default()
 }
 
-/// Splits a command that runs on a host, and so must begin with an absolute path.
+/// Splits a command that runs on a host, where it must start with an absolute path.
 pub fn command(text: &str) -> Result<Vec<String>, String> {
     let words = words(text)?;
     let reason = match words.first() {
@@ -76,7 +76,8 @@ pub(super) fn number(text: &str) -> Result<Option<u32>, String> {
     text.parse().map(Some).map_err(|_| "it must be a number, such as 30".to_owned())
 }
 
-/// A number whose default is not stored, so that naming the default begins no rollout and works at format level 1.
+/// Parses a number. The default is not stored, so that passing it explicitly starts no rollout and works at format
+/// level 1.
 pub(super) fn number_unless(default: u32, text: &str) -> Result<Option<u32>, String> {
     Ok(number(text)?.filter(|number| *number != default))
 }
@@ -89,7 +90,7 @@ pub(super) fn positive(text: &str) -> Result<Option<u32>, String> {
     }
 }
 
-/// A size in bytes, as `512M` or `2G`.
+/// Parses a size such as `512M` or `2G` into bytes.
 pub(super) fn size(text: &str) -> Result<Option<u64>, String> {
     if text.is_empty() {
         return Ok(None);

@@ -1,4 +1,4 @@
-//! Which host pins or gets an image, and whose word counts.
+//! Tests which host pins or receives an image, and which host's result is trusted.
 
 use super::{super::jobs::tests::page, *};
 
@@ -16,7 +16,7 @@ fn a_plain_node_cannot_put_another_image_behind_a_name_or_a_digest() {
         (&*named.reference, named.upstream.as_deref()),
         ("app@sha256:given", Some("example.org/app@sha256:given"))
     );
-    // The first host has pinned it. A name in capitals is a control node.
+    // The first host pinned the image. An uppercase name is a control node.
     for (names, reference, second_finds, asked, is_accepted) in [
         (&["a", "b", "C"][..], "app@sha256:given", Some("d"), "C", true),
         (&["a", "b"], "app@sha256:given", Some("other"), "b", false),
@@ -37,7 +37,7 @@ fn a_plain_node_cannot_put_another_image_behind_a_name_or_a_digest() {
 #[test]
 fn images_are_pinned_on_a_host_that_has_them_and_never_by_a_guess() {
     let hosts = page(&["a", "b", "c"]).hosts;
-    // For each image, a letter for the version on each host, and a dot where it has none.
+    // Each image has one character per host: a letter for its version, or a dot if the host does not have it.
     for (images, preferred, expected) in [
         (&["..."][..], None, "a"),
         (&["..."], Some(3), "c"),

@@ -1,8 +1,8 @@
-//! The mounts that follow from files, an earlier record and declared kinds.
+//! Tests how mounts are resolved from Compose files, previously stored mounts and declared kinds.
 
 use super::*;
 
-/// From `SERVICE TARGET NAME [ro]`, as files in `directory` would say it. The name `-` is an anonymous volume.
+/// Parses `SERVICE TARGET NAME [ro]` as if from Compose files in `directory`. The name `-` is an anonymous volume.
 fn wanted(line: &str, directory: &str) -> WantedMount {
     let words: Vec<&str> = line.split(' ').collect();
     let (origin, name, source, state) = match words[2] {

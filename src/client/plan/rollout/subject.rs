@@ -1,11 +1,11 @@
-//! Which rollout a command follows, and what that rollout's state means for the command.
+//! Selects the rollout that a command waits for, and maps the rollout's state to the command's outcome.
 
 use postroad_api::{status::workload::RolloutStatus, types::Workload};
 use postroad_cluster::workload::{limits::HISTORY_MAX, rollout::RolloutState};
 
 use crate::plan::outcome::Outcome;
 
-/// The rollout that a log entry began. If the entry began none, some commands follow the rollout before it.
+/// The rollout that a log entry started. If the entry started none, some commands follow the previous rollout.
 #[derive(Clone, Copy, Debug)]
 pub struct Subject {
     entry: u64,
@@ -21,27 +21,27 @@ enum Purpose {
 }
 
 pub(super) enum Found {
-    /// The answering node has not applied the entry yet.
+    /// The responding node has not applied the entry yet.
     NotYet,
     Nothing,
-    /// So many rollouts have followed that the cluster no longer keeps this one.
+    /// Later rollouts have pushed this rollout out of the cluster's history.
     Forgotten,
     Rollout(RolloutStatus),
 }
 
 impl Subject {
-    /// For a command that follows only a rollout of its own.
+    /// For a command that only follows a rollout that it started.
     pub const fn change(entry: u64) -> Self {
         Self { entry, command: Purpose::Change }
     }
 
-    /// For a command that names the program. If an earlier command has named the same one, it follows that rollout, so
-    /// that a repeated deploy does not succeed before the revision is proven.
+    /// For a command that specifies the program. If an earlier command specified the same program, this follows that
+    /// rollout, so that a repeated deploy does not succeed before the revision is proven.
     pub const fn deploy(entry: u64) -> Self {
         Self { entry, command: Purpose::Deploy }
     }
 
-    /// For `workload rollback`, which also accepts a rollback that the cluster has begun by itself.
+    /// For `workload rollback`, which also accepts a rollback that the cluster started automatically.
     pub const fn rollback(entry: u64) -> Self {
         Self { entry, command: Purpose::Rollback }
     }
@@ -51,7 +51,7 @@ impl Subject {
         Self { entry, command: Purpose::Wait }
     }
 
-    /// Finds the rollout, and stays with it from then on.
+    /// Finds the rollout, and tracks that same rollout from then on.
     pub(super) fn find(&mut self, workload: &Workload) -> Found {
         if workload.as_of < self.entry {
             return Found::NotYet;
@@ -60,7 +60,7 @@ impl Subject {
             return if workload.rollouts.len() >= HISTORY_MAX { Found::Forgotten } else { Found::Nothing };
         };
         let is_followed = match (self.command, rollout.state) {
-            // A workload's first revision replaces nothing, and `add` does not wait for its proof either.
+            // A workload's first revision replaces nothing, and `add` does not wait for it to be proven either.
             (Purpose::Deploy, RolloutState::Proving | RolloutState::Replacing) => rollout.revision > 1,
             _ if rollout.id == self.entry => true,
             (Purpose::Wait, _) | (Purpose::Deploy, RolloutState::Failed | RolloutState::RollbackFailed) => true,
@@ -72,14 +72,14 @@ impl Subject {
             return Found::Nothing;
         }
         if rollout.id != self.entry && self.command != Purpose::Wait {
-            // The command has named the revision at which that rollout aims now.
+            // The command asked for the revision that this rollout currently targets.
             self.command = if rollout.rollback_began.is_some() { Purpose::Rollback } else { Purpose::Change };
         }
         self.entry = rollout.id;
         Found::Rollout(rollout.clone())
     }
 
-    /// Whether the cluster has given up on what the command asked for.
+    /// Whether the cluster abandoned the change that the command asked for.
     pub(super) fn is_lost(&self, rollout: &RolloutStatus) -> bool {
         match self.command {
             Purpose::Rollback => matches!(rollout.state, RolloutState::Failed | RolloutState::RollbackFailed),
@@ -87,7 +87,8 @@ impl Subject {
         }
     }
 
-    /// How the rollout has ended, if it has. `is_first` is true for the first answer after the command's change.
+    /// The rollout's outcome, or `None` if it is in progress. `is_first` is true for the first response after the
+    /// change.
     pub(super) fn verdict(&self, rollout: &RolloutStatus, workload: &Workload, is_first: bool) -> Option<Outcome> {
         let is_stopped = workload.status.as_ref().is_some_and(|status| !status.is_wanted());
         Some(match rollout.state {
@@ -108,7 +109,7 @@ mod tests {
 
     use super::*;
 
-    /// A rollout from revision 1 to 2. `back` says who has begun a rollback.
+    /// A rollout from revision 1 to 2. `back` says who started a rollback.
     fn rollout(id: u64, state: &str, back: &str) -> Value {
         json!({
             "id": id, "state": state, "revision": 2, "fallback": 1, "is_manual_rollback": back == "operator", "began": 0,
