@@ -1,4 +1,5 @@
-//! The engine's events. They only wake those who wait: the truth is what an inspection says afterwards.
+//! Subscribes to the engine's events. An event only wakes waiting tasks, which then inspect the containers for their
+//! state.
 
 use std::{
     convert::Infallible,
@@ -11,13 +12,13 @@ use tokio::{sync::watch, time::sleep};
 
 use super::client::{Client, Request, filters};
 
-/// How soon the node subscribes again after the stream has broken. An engine's restart takes a few seconds.
+/// The delay before resubscribing after the stream breaks. An engine restart takes a few seconds.
 const SUBSCRIBE_AGAIN: Duration = Duration::from_secs(1);
 
 #[derive(Clone, Debug)]
 pub(super) struct Events {
     client: Client,
-    /// Set by the first who waits, so that an engine without replicas gets no subscription.
+    /// Initialized by the first waiter, so that a host without replicas does not subscribe.
     wakes: Arc<OnceLock<watch::Receiver<()>>>,
 }
 
@@ -58,7 +59,7 @@ async fn follow(client: &Client, wake: &watch::Sender<()>) -> Infallible {
 }
 
 async fn listen(client: &Client, wake: &watch::Sender<()>) -> Result<Infallible, EngineError> {
-    // Without the filter, each health check of any container would make three events.
+    // Without the filter, every health check of any container would produce three events.
     let wanted = filters(&[
         ("type", "container"),
         ("event", "start"),
@@ -67,7 +68,7 @@ async fn listen(client: &Client, wake: &watch::Sender<()>) -> Result<Infallible,
         ("event", "health_status"),
     ]);
     let mut events = client.stream(Request::get(format!("/events?{wanted}"))).await?.patient();
-    // For whatever has happened without a subscription.
+    // Wake the waiters, because events may have been missed while there was no subscription.
     wake.send_replace(());
     loop {
         let next = events.chunk().await;

@@ -1,4 +1,4 @@
-//! Commands inside a running container, for health checks and for `workload exec`.
+//! Runs non-interactive commands inside a running container, for health checks and `workload exec`.
 
 use std::time::Duration;
 
@@ -12,22 +12,22 @@ use super::{
     client::{Client, Request, escaped},
 };
 
-/// How soon the engine is asked again about a command that has closed its output, or that has no process yet.
+/// The polling interval for a command that has closed its output, or that has no process yet.
 const ASK_AGAIN: Duration = Duration::from_millis(50);
 
-/// How long a command is looked for that is to get a signal. On a busy host the engine may start it that late.
+/// How long to wait for a command's process in order to signal it. On a busy host, the engine may start it this late.
 const SIGNAL_WITHIN: Duration = Duration::from_secs(5);
 
-/// A command that the engine knows.
+/// An exec instance in the engine.
 #[derive(Clone)]
 pub(super) struct Exec {
     pub(super) client: Client,
-    /// As a part of a path.
+    /// The exec ID, escaped for use in a URL path.
     pub(super) id: String,
     pub(super) container: String,
 }
 
-/// Runs a command without input, and keeps the beginning of its output.
+/// Runs a command without input, and captures the start of its output.
 pub(super) async fn run(
     client: &Client,
     container: &str,
@@ -54,7 +54,7 @@ impl Exec {
 
     /// Starts the command, and returns its exit code.
     async fn attend(&self, kept: &mut KeptOutput) -> Result<i32, EngineError> {
-        // The engine takes the end of the connection's input for the client's departure, so that stays open meanwhile.
+        // The connection's input stays open, because the engine treats EOF as a client disconnect.
         let start = Request::post(format!("/exec/{}/start", self.id)).json(&json!({ "Detach": false, "Tty": false }));
         let mut output = self.client.stream(start).await?.patient();
         loop {
@@ -72,7 +72,7 @@ impl Exec {
         self.client.get(&format!("/exec/{}/json", self.id)).await
     }
 
-    /// Waits until the engine knows it.
+    /// Waits until the engine reports the exit code.
     pub(super) async fn exit_code(&self) -> Result<i32, EngineError> {
         loop {
             if let Some(code) = exit_code(&self.inspect().await?) {
@@ -82,7 +82,7 @@ impl Exec {
         }
     }
 
-    /// Waits until the command has a process; nothing if it has ended.
+    /// Waits for the command's process and returns its PID, or `None` if the command has exited.
     pub(super) async fn process(&self) -> Result<Option<Pid>, EngineError> {
         loop {
             let inspected = self.inspect().await?;
@@ -97,13 +97,13 @@ impl Exec {
         }
     }
 
-    /// The API cannot end a command, so the node signals its process group.
+    /// Signals the command's process group directly, because the API cannot stop a command.
     pub(super) async fn signal(&self, signal: Signal) -> Result<(), EngineError> {
         let pid = self.client.within(SIGNAL_WITHIN, self.process()).await?;
         if let Some(pid) = pid.filter(|pid| is_in(*pid, &self.container))
             && kill_process_group(pid, signal).is_err()
         {
-            // It leads no group, or has just exited.
+            // The process is not a group leader, or has just exited.
             let _ = kill_process(pid, signal);
         }
         Ok(())

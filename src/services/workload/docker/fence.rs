@@ -1,13 +1,13 @@
-//! The node's port to the keepers of containers. A keeper talks only to the kernel, so it needs no engine to stop a
-//! replica and to prove that it is gone.
+//! Implements the fence port, through which the node talks to container keepers. A keeper relies only on the kernel, so
+//! it can stop a replica and prove that it is gone without the engine.
 //!
-//! - `keeper`: the keeper's process, and what a node tells it
-//! - `held`: the first processes of containers, which the keeper watches and signals
-//! - `tie`: how the kernel kills a container when its keeper dies
-//! - `seal`: how an original that has stopped is kept from starting again
-//! - `housekeeping`: the limits and the removal of the cgroups around replicas
+//! - `keeper`: the keeper process, and the messages that the node sends it
+//! - `held`: the containers' first processes, which the keeper watches and signals
+//! - `tie`: makes the kernel kill a container if its keeper dies
+//! - `seal`: prevents a stopped original from starting again
+//! - `housekeeping`: sets limits on the replicas' cgroups, and removes unused cgroups
 //!
-//! Gates and cgroups are in `workload::enclosure`, since a node needs them for a replica whose keeper has died.
+//! Gates and cgroups are in `workload::enclosure`, because the node also needs them for a replica whose keeper died.
 
 mod held;
 mod housekeeping;
@@ -52,13 +52,13 @@ use crate::workload::{
     replicas::{ANSWER_MAX, Replicas, RunningReplica},
 };
 
-/// Where the keepers of containers have their files, in the data directory. Earlier releases do not look there.
+/// The subdirectory of the data directory for container keepers' files. Earlier releases do not look there.
 const DIRECTORY: &str = "containers";
 
-/// The first Linux that has `cgroup.kill`.
+/// The first Linux version that has `cgroup.kill`.
 const KERNEL_MIN: (u32, u32) = (5, 14);
 
-/// Gives each replica of containers on this host a keeper.
+/// Starts and finds the keepers of this host's container replicas.
 #[derive(Clone, Debug)]
 pub struct SystemFence {
     replicas: Replicas,
@@ -66,12 +66,12 @@ pub struct SystemFence {
 }
 
 impl SystemFence {
-    /// The keepers of the node with this data directory.
+    /// Opens the keeper directory of the node with this data directory.
     pub fn open(data: &Path) -> Result<Self, Failure> {
         Self::with_program(data, OWN_PROGRAM)
     }
 
-    /// The same for a caller that is not the program `postroad`, such as a test.
+    /// Like [`Self::open`], for a caller that is not the `postroad` binary, such as a test.
     pub fn with_program(data: &Path, program: impl Into<PathBuf>) -> Result<Self, Failure> {
         let directory = data.join(DIRECTORY);
         let replicas = Replicas::open_in(&directory, program).map_err(|error| {
@@ -82,12 +82,12 @@ impl SystemFence {
     }
 }
 
-/// The cgroups of the original that a keeper has held for a workload. Each has the id of its container in its name.
+/// Returns the recorded cgroups of a workload's original. Each cgroup's name contains its container's ID.
 pub(crate) fn original_groups(data: &Path, workload: &Name) -> Result<Vec<PathBuf>, String> {
     Originals::within(&data.join(DIRECTORY)).groups(workload)
 }
 
-/// Why a host cannot fence containers, and what to do about it.
+/// Returns a reason and a hint if the host cannot fence containers.
 fn obstacle(is_root: bool, has_cgroups: bool, kernel: &str) -> Option<(String, &'static str)> {
     let mut numbers = kernel.split(|letter: char| !letter.is_ascii_digit()).map(|part| part.parse().unwrap_or(0));
     let version: (u32, u32) = (numbers.next().unwrap_or(0), numbers.next().unwrap_or(0));
@@ -178,7 +178,7 @@ impl Fence for SystemFence {
 struct Handle(Arc<RunningReplica>);
 
 impl Handle {
-    /// Also looks after the replica's cgroups, until some time after its end.
+    /// Wraps a replica, and spawns a task that manages its cgroups until shortly after it stops.
     fn follow(replica: RunningReplica) -> Arc<dyn FenceHandle> {
         let replica = Arc::new(replica);
         tokio::spawn(housekeeping::accompany(Arc::clone(&replica)));
@@ -217,7 +217,7 @@ impl FenceHandle for Handle {
     }
 
     fn order(&self, order: Order) {
-        // A replica whose keeper is dead or hangs stops all the same.
+        // Ignore errors, because the replica is stopped even if its keeper is dead or hung.
         let _ = self.0.order(order);
     }
 

@@ -1,4 +1,4 @@
-//! Lists the running containers that no node has created, for somebody who looks for one to adopt.
+//! Lists the running containers that no node created, as candidates for adoption.
 
 use postroad_actors::ports::engine::EngineError;
 use postroad_api::types::adoptable::RunningContainer;
@@ -11,9 +11,10 @@ use super::{
     names::{COMPOSE_PROJECT, COMPOSE_RUN, COMPOSE_SERVICE, OWNER},
 };
 
-/// It has one more than [`RunningContainer::PER_HOST_MAX`] if there are too many, so that the command can say so.
+/// Lists the containers. If there are too many, it returns one more than [`RunningContainer::PER_HOST_MAX`], so that
+/// the CLI can report the truncation.
 pub(super) async fn list(client: &Client) -> Result<Vec<RunningContainer>, EngineError> {
-    // Without `all`, the engine leaves out the containers that have stopped.
+    // Without `all`, the engine omits stopped containers.
     let listed = client.get("/containers/json").await?;
     Ok(items(&listed).iter().filter_map(read).take(RunningContainer::PER_HOST_MAX + 1).collect())
 }
@@ -31,7 +32,7 @@ fn read(listed: &Value) -> Option<RunningContainer> {
         ports: items(&listed["Ports"]).iter().map(describe_port).collect(),
         ..RunningContainer::default()
     };
-    // A published port is listed once for IPv4 and once for IPv6, and the order of the list changes.
+    // A published port is listed once for IPv4 and once for IPv6, in no stable order.
     container.ports.stable_sort();
     container.ports.dedup();
     let project = text(&labels[COMPOSE_PROJECT]);

@@ -1,14 +1,15 @@
-//! The images of workloads on this host: pinning them, getting them from a registry or another host, giving them to
-//! other hosts, and removing them.
+//! Manages workload images on this host: pins them, fetches them from a registry or another host, serves them to other
+//! hosts, and removes them.
 //!
-//! - `pin`: from a name to a digest, which is that of the `manifest`
-//! - `receive`: from another host, through the `transfer`, as an archive to `load` into its `destination`
-//! - `push`: the same from a command, which takes it from its `local` engine
-//! - `backup`: to a file of a backup, and back
-//! - `spool`, `archive`: how an image comes out of the engine
-//! - `tags`, `records`: which images this node holds on to, and which it may remove
-//! - `described`: what an image sets for its containers
-//! - `store`, `credentials`, `reference`: the engine's calls, and what they need
+//! - `pin`: resolves a name to the digest of a generated `manifest`
+//! - `receive`: fetches an image from another host using the `transfer` protocol
+//! - `load`, `destination`: the archive that the engine loads, and the image store that it goes into
+//! - `push`: the same transfer from the CLI, which exports the image from its `local` engine
+//! - `backup`: writes an image to a backup file, and reads it back
+//! - `spool`, `archive`: export an image from the engine
+//! - `tags`, `records`: track which images this node keeps, and which it may remove
+//! - `described`: reads the container settings of an image
+//! - `store`, `credentials`, `reference`: engine calls, registry credentials and image names
 
 mod archive;
 mod backup;
@@ -60,10 +61,11 @@ use self::{
 };
 use super::client::Client;
 
-/// A host's answer about an image that it knows as the workload's, and lacks. Other hosts compare these words.
+/// The reply when a host knows that an image belongs to the workload but does not have it. Other hosts match this exact
+/// text.
 const LACKING: &str = "its engine does not have the image";
 
-/// What an error shows of each source's reason, and of how many sources.
+/// Limits on the length and the number of per-source reasons in an error message.
 const REASON_CHARS_MAX: usize = 400;
 const REASONS_MAX: usize = 4;
 
@@ -76,22 +78,22 @@ struct Shared {
     credentials: Credentials,
     spools: Spools,
     tags: Tags,
-    /// By the name that is being pulled or prepared.
+    /// One lock for each name that is being pulled or prepared.
     turns: Mutex<BTreeMap<String, Weak<Turn<()>>>>,
-    /// The tags whose upstream has turned out to be for another platform. Finding that out again would cost a pull.
+    /// The tags whose upstream image turned out to be for another platform. Rediscovering this would cost a pull.
     unsuited: Mutex<BTreeSet<String>>,
 }
 
-/// The name under which every host has a pinned image, and from which its containers are created.
+/// Returns the local name of a pinned image. It is the same on every host, and containers are created from it.
 pub fn local_name(image: &PinnedImage) -> String {
     let reference = Reference::parse(&image.reference);
-    // The whole name has to stay within Docker's 255 characters.
+    // The full name must fit in Docker's limit of 255 characters.
     let base = reference.as_ref().map(Reference::base_name).filter(|base| base.len() <= 200).unwrap_or("image");
     format!("{OWN_REGISTRY}/{base}:{}", image.digest.trim_start_matches("sha256:"))
 }
 
 impl Images {
-    /// `directory` takes the records and the spools. It is made when it is first needed.
+    /// Opens the image manager. `directory` holds the records and spool files, and is created on first use.
     pub fn open(client: Client, directory: PathBuf, credentials: Credentials) -> Self {
         let store = Store { client };
         Self(Arc::new(Shared {
@@ -104,20 +106,23 @@ impl Images {
         }))
     }
 
-    /// The [`local_name`] of each service's image. With `peers`, it gets the images that the engine lacks, from their
-    /// registries or else from those hosts.
+    /// Returns the [`local_name`] of each service's image. If `peers` is given, missing images are fetched from their
+    /// registries, or otherwise from those hosts.
     ///
     /// # Errors
-    /// [`EngineErrorKind::Missing`] for an image that is not there, without `peers`. [`EngineErrorKind::Refused`] if an
-    /// image cannot run on this host, or if it was removed here and every source has answered that it lacks it too.
-    /// Any other failure may pass (AV-29).
+    /// - [`EngineErrorKind::Missing`] if an image is missing and there are no `peers`.
+    /// - [`EngineErrorKind::Refused`] if an image cannot run on this host, or if it was removed here and every source
+    ///   replied that it does not have the image either.
+    ///
+    /// Any other failure may be transient (AV-29).
     pub async fn ensure(
         &self,
         images: &BTreeMap<String, PinnedImage>,
         peers: Option<&dyn ImagePeers>,
     ) -> Result<BTreeMap<String, String>, EngineError> {
         let mut names = BTreeMap::new();
-        // The containerd store leaves a pulled image incomplete if another host has sent one of its layers before.
+        // Pull first, because the containerd store leaves a pulled image incomplete if another host already sent one of
+        // its layers.
         let mut pulled_first: Vec<(&String, &PinnedImage)> = images.iter().collect();
         pulled_first.stable_sort_by_key(|(_, image)| image.upstream.is_none());
         for (service, image) in pulled_first {
@@ -132,7 +137,7 @@ impl Images {
         Ok(names)
     }
 
-    /// Gives another host the image that it asks for on this stream, if that is among the allowed ones.
+    /// Sends another host the image that it requests on this stream, provided that the image is in `allowed`.
     pub async fn serve(&self, stream: Box<dyn PeerStream>, allowed: &[PinnedImage]) {
         let mut sender = Sender(stream);
         let sending = async {
@@ -151,17 +156,16 @@ impl Images {
         }
     }
 
-    /// Removes this node's tags of all other images, and with them the images that only it has brought here.
+    /// Removes this node's tags from all images except `needed`. Images that only this node fetched are deleted.
     ///
-    /// # Errors
-    /// When the engine is away.
+    /// # Errors Fails if the engine is unreachable.
     pub async fn clean_up(&self, needed: &BTreeSet<PinnedImage>) -> Result<(), EngineError> {
         let named: BTreeSet<String> = needed.iter().map(local_name).collect_set();
         lock(&self.0.unsuited).retain(|tag| named.contains(tag));
         self.0.tags.clean_up(&named).await
     }
 
-    /// The name of an image without files, which is made if the engine lacks it.
+    /// Returns the name of an empty image, and creates the image if necessary.
     pub(super) async fn empty(&self) -> Result<String, EngineError> {
         let name = format!("{OWN_REGISTRY}/empty:1");
         if self.0.store.find(&name).await?.is_none() {
@@ -174,8 +178,8 @@ impl Images {
         let is_wanted = |pinned: &&PinnedImage| Digest::parse(&pinned.digest) == Some(digest);
         let tags: BTreeSet<String> = allowed.iter().filter(is_wanted).map(local_name).collect_set();
         if tags.is_empty() {
-            // The answer does not depend on the engine, so that a host learns nothing about other workloads. This host
-            // may also not have heard of the image's revision yet.
+            // Reply without consulting the engine, so that a host learns nothing about other workloads. It is also
+            // possible that this host does not know about the image's revision yet.
             return Err(EngineError::refused("it does not have the image"));
         }
         for tag in tags {
@@ -200,7 +204,7 @@ impl Images {
         let info = self.0.store.client.info().await?;
         let is_native = is_same_platform(&image.platform, &info.platform);
         let mut reasons = Vec::new();
-        // Whether any source has failed otherwise than by answering that it lacks the image.
+        // Whether any source failed for a reason other than not having the image.
         let mut may_exist = false;
         if let Some(upstream) = upstream_of(image)
             && !lock(&self.0.unsuited).contains(tag)
@@ -225,11 +229,11 @@ impl Images {
         }
         let digest =
             Digest::parse(&image.digest).ok_or_else(|| EngineError::refused("the image has no valid digest"))?;
-        // Other hosts can give only the platform that was pinned.
+        // Other hosts can only provide the platform that was pinned.
         let sources = if is_native { peers.sources() } else { Vec::new() };
         for (node, name) in sources {
-            // This fails if the engine has stopped answering, so that one host after the other does not spool the image
-            // in vain.
+            // Fail early if the engine has stopped responding, so that one host after another does not spool the image
+            // for nothing.
             self.0.store.find(tag).await?;
             let receiving = async {
                 let stream = peers.open(node).await.map_err(|error| EngineError::unavailable(error.to_string()))?;
@@ -259,12 +263,12 @@ impl Images {
              again with --build or --push",
             image.reference
         );
-        // A host that has never had the image may be about to get it from a backup.
+        // A host that never had the image may be about to restore it from a backup.
         let was_removed = self.0.tags.was_set(tag).await;
         Err(if was_removed { EngineError::refused(message) } else { EngineError::unavailable(message) })
     }
 
-    /// Whether the registry has the image for this host's platform.
+    /// Fetches the image from its registry. Returns `false` if the registry does not have it for this host's platform.
     async fn fetch_upstream(
         &self,
         upstream: &Reference,
@@ -272,7 +276,7 @@ impl Images {
         info: &EngineInfo,
         is_native: bool,
     ) -> Result<bool, EngineError> {
-        /// How Docker's two stores and Podman say that an index lacks their platform.
+        /// The messages with which Docker's two stores and Podman report that an index does not include their platform.
         const NO_PLATFORM: [&str; 3] = ["no matching manifest", "no match for platform", "no image found in"];
         let name = upstream.to_string();
         let _turn = self.turn(&name).await;
@@ -297,15 +301,15 @@ impl Images {
         self.0.tags.keep(&arrival, tag, None, None).await.map(|()| true)
     }
 
-    /// Asks a registry for which platforms it has an image.
+    /// Asks the registry which platforms it has an image for.
     async fn platforms(&self, name: &Reference) -> Result<Vec<String>, EngineError> {
         let login = self.0.credentials.header(&name.registry).await.unwrap_or_default();
         self.0.store.platforms(name, login).await
     }
 
-    /// Pulls from a registry, with the operator's login.
+    /// Pulls an image from its registry with the operator's credentials.
     async fn pull(&self, name: &Reference, is_podman: bool) -> Result<Arrival, EngineError> {
-        // A public image needs no login, so a login that cannot be read matters only if the pull fails.
+        // A public image needs no credentials, so unreadable credentials only matter if the pull fails.
         let login = self.0.credentials.header(&name.registry).await;
         if let Err(why) = &login {
             tracing::warn!(registry = name.registry, why, "pulling without a login");
@@ -328,8 +332,8 @@ impl Images {
         })
     }
 
-    /// Waits until nobody else works with this name. A pulled name is removed again, so two pulls would disturb each
-    /// other.
+    /// Takes the lock for an image name. A pulled name is removed afterwards, so concurrent pulls would interfere with
+    /// each other.
     async fn turn(&self, name: &str) -> OwnedMutexGuard<()> {
         let turn = {
             let mut turns = lock(&self.0.turns);
@@ -342,8 +346,8 @@ impl Images {
     }
 }
 
-/// The host that has pinned an image may have lied about its upstream, so only the operator's own registry is asked,
-/// and only for the operator's own digest.
+/// Returns an image's upstream reference if it can be trusted. The host that pinned the image may have lied, so the
+/// upstream must match the repository that the operator named, and the digest if the operator gave one.
 fn upstream_of(image: &PinnedImage) -> Option<Reference> {
     let upstream = Reference::parse(image.upstream.as_ref()?)?;
     let named = Reference::parse(&image.reference)?;
@@ -352,14 +356,15 @@ fn upstream_of(image: &PinnedImage) -> Option<Reference> {
         .then_some(upstream)
 }
 
-/// Engines do not report a variant, such as the `v8` of `linux/arm64/v8`.
+/// Compares OS and architecture only, because engines do not report a variant such as the `v8` in `linux/arm64/v8`.
 fn is_same_platform(one: &str, other: &str) -> bool {
     one.split('/').take(2).eq(other.split('/').take(2))
 }
 
-/// Whether a pull has failed because its registry lacks the image, and not for want of an answer or a login.
+/// Returns whether a pull failed because the registry does not have the image, as opposed to a network or login
+/// failure.
 fn is_unknown_to_registry(error: &EngineError) -> bool {
-    // The containerd store does not pass the registry's own words on.
+    // The containerd store does not forward the registry's own error message.
     let is_unresolved = error.kind == EngineErrorKind::Missing && error.message.contains(": not found");
     is_unresolved || error.message.contains("manifest unknown")
 }

@@ -1,4 +1,4 @@
-//! Finds containers, and reads their states from what any version of the engine says.
+//! Finds containers and parses their state, for all supported engine versions.
 
 use std::{net::IpAddr, time::Duration};
 
@@ -18,13 +18,13 @@ use super::{
     },
 };
 
-/// The interval and the timeout of a health check that names none.
+/// The default interval and timeout of a health check.
 pub(super) const HEALTH_DEFAULT: Duration = Duration::from_secs(30);
 
-/// The digits of an id that the engine takes for a container's host name and for an alias.
+/// The length of the short ID that the engine uses as a container's hostname and network alias.
 pub(super) const SHORT_ID: usize = 12;
 
-/// How late a health check may be on a busy host, beyond one that was missed altogether.
+/// How late a health check may be on a busy host, in addition to one entirely missed check.
 const HEALTH_LATE_MAX: Duration = Duration::from_secs(10);
 
 pub(super) async fn containers(
@@ -45,7 +45,7 @@ pub(super) async fn containers(
     let mut found = Vec::with_capacity(ids.len());
     for id in ids {
         match client.get(&format!("/containers/{}/json", escaped(&id))).await {
-            // The engine also takes a name for an id, and anybody can choose a name.
+            // Compare the ID, because the engine also matches names, which anyone can choose.
             Ok(inspected) if inspected["Id"] == id.as_str() && !is_draft(&inspected) => {
                 found.push(read(&inspected, OffsetDateTime::now_utc()));
             }
@@ -57,16 +57,16 @@ pub(super) async fn containers(
     Ok(found)
 }
 
-/// Whether a container with these labels runs a service of a Compose project.
+/// Returns whether a container with these labels runs a service of the Compose project.
 pub(super) fn is_in_project(labels: &Value, project: &str) -> bool {
     labels[COMPOSE_PROJECT] == project && labels[COMPOSE_HASH].is_string() && labels[COMPOSE_RUN] != "True"
 }
 
-/// The beginnings of the two lists that hold what a node creates for replicas.
+/// The URL prefixes for listing the containers and networks that a node creates for replicas.
 pub(super) const CONTAINERS: &str = "/containers/json?all=1&";
 pub(super) const NETWORKS: &str = "/networks?";
 
-/// The ids in a list that this node has created, each with its replica.
+/// Lists the objects that this node created, as pairs of replica and ID.
 pub(super) async fn owned(client: &Client, names: &Names, list: &str) -> Result<Vec<(ReplicaId, String)>, EngineError> {
     let filter = filters(&[("label", &format!("{OWNER}={}", names.owner()))]);
     let listed = client.get(&format!("{list}{filter}")).await?;
@@ -84,7 +84,7 @@ pub(super) async fn of_replica(
     Ok(all.into_iter().filter(|(of, _)| of == replica).map(|(_, id)| id).collect())
 }
 
-/// The ids of those running containers that no node has created.
+/// Lists the IDs of the matching running containers that no node created.
 async fn running(client: &Client, is_wanted: impl Fn(&Value) -> bool) -> Result<Vec<String>, EngineError> {
     let listed = client.get("/containers/json").await?;
     let foreign = items(&listed).iter().filter(|item| item["Labels"][OWNER].is_null() && is_wanted(item));
@@ -99,7 +99,7 @@ pub(super) fn text(value: &Value) -> &str {
     value.as_str().unwrap_or_default()
 }
 
-/// As `docker update --restart` names it.
+/// Returns the restart policy in the syntax of `docker update --restart`.
 pub(super) fn restart_policy(inspected: &Value) -> String {
     let policy = &inspected["HostConfig"]["RestartPolicy"];
     match (text(&policy["Name"]), policy["MaximumRetryCount"].as_u64()) {
@@ -133,14 +133,14 @@ fn read(inspected: &Value, now: OffsetDateTime) -> Container {
     }
 }
 
-/// The networks in which a container has an address, without the default bridge, which resolves no names.
+/// Returns the networks on which a container has an address, except the default bridge, which has no name resolution.
 fn endpoints(networks: &Value) -> Vec<Endpoint> {
     let mut all = Vec::new();
     for (network, endpoint) in networks.as_object().into_iter().flatten() {
         let keys = ["IPAddress", "GlobalIPv6Address"];
         let addresses: Vec<IpAddr> = keys.into_iter().filter_map(|key| text(&endpoint[key]).parse().ok()).collect();
         if !addresses.is_empty() && network != "bridge" {
-            // From API 1.45 on, only the second list has the container's host name.
+            // Since API 1.45, only `DNSNames` contains the container's hostname.
             let names = items(&endpoint["Aliases"]).iter().chain(items(&endpoint["DNSNames"]));
             let aliases = names.map(|alias| text(alias).to_owned()).collect_set().into_iter().collect();
             all.push(Endpoint { network: network.clone(), addresses, aliases });
@@ -149,7 +149,7 @@ fn endpoints(networks: &Value) -> Vec<Endpoint> {
     all
 }
 
-/// Compose writes `db:service_healthy:false`, and its earlier versions leave out the later parts.
+/// Parses a dependency such as `db:service_healthy:false`. Older Compose versions omit the later fields.
 fn need(entry: &str) -> Option<Need> {
     let mut parts = entry.split(':');
     let service = parts.next().filter(|service| !service.is_empty())?.to_owned();

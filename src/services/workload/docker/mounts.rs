@@ -1,13 +1,15 @@
-//! Volumes and bind mounts. A workload's record names their sources, and a definition names none. They are made before
-//! the record is, so a start never makes one, and nothing here removes one that is not scratch.
+//! Volumes and bind mounts. Their sources are listed in the workload's record, never in the definition. Sources are
+//! created before the record is, so starting a replica never creates one. Only scratch volumes are ever removed.
 //!
-//! - `described`: the mounts of a Compose service and of a running container
-//! - `request`: the mounts of a replica's containers, and its scratch volumes
-//! - [`archive`]: local files on their way to a node or into a definition
-//! - `storage`: what a host does for a command; `refill`: how an update deploys a writable bind mount
-//! - `holder`: keeps volumes from being pruned; `claims`: which volumes those are
-//! - `unmounted`: finds a source whose file system is not there
-//! - `volume`: where a volume's files are; `users`: who else uses a workload's data
+//! - `described`: reads the mounts of a Compose service or a running container
+//! - `request`: builds the mounts of a replica's containers, and creates its scratch volumes
+//! - [`archive`]: packs local files for a node or a definition
+//! - `storage`: storage tasks that a host performs for the CLI
+//! - `refill`: deploys updated files to a writable bind mount
+//! - `holder`: protects volumes from pruning; `claims`: records which volumes to protect
+//! - `unmounted`: detects a source whose file system is not mounted
+//! - `volume`: locates a volume's files
+//! - `users`: finds other users of a workload's data
 
 pub mod archive;
 pub(super) mod claims;

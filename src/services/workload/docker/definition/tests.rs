@@ -200,7 +200,7 @@ fn what_a_clone_will_lack_is_a_warning() {
     assert!(found.definition.is_some() && !format!("{found:?}").contains("hush"));
 }
 
-// AV-52: the request of an epoch has the epoch, the fence, and the workload's settings over the definition's.
+// AV-52: a request includes the epoch and the fence, and the workload's settings override the definition's.
 #[test]
 fn av52_a_request_has_its_epoch_and_its_fence() {
     let (cloned, mut replica) = (recorded(NEW, &[]).cloned(), Replica::new(ContainerKind::Container, &[""]));

@@ -1,4 +1,4 @@
-//! What the engine says and does for the copies and backups of a workload's data.
+//! The engine operations that copies and backups of a workload's data need.
 
 use std::fs::File;
 
@@ -19,8 +19,8 @@ use crate::workload::docker::{
     },
 };
 
-/// The plan of a trial, which must not write to the data: an engine fills an empty volume when it creates a container.
-/// A standby may have no data yet, so it tries scratch volumes in its place.
+/// Adapts a plan for a dry run, which must not write to the data. This is necessary because the engine populates an
+/// empty volume when it creates a container. A standby may not have the data yet, so it uses scratch volumes instead.
 pub(super) fn for_trial(plan: &ContainerPlan) -> ContainerPlan {
     let mut trial = plan.clone();
     let mounts = trial.program.containers.iter_mut().flat_map(|containers| &mut containers.mounts);
@@ -36,14 +36,14 @@ pub(super) fn for_trial(plan: &ContainerPlan) -> ContainerPlan {
 impl SystemEngine {
     pub(crate) async fn volume(&self, name: &str) -> Result<Volume, EngineError> {
         match self.0.client.get(&format!("/volumes/{}", escaped(name))).await {
-            // Podman also takes the beginning of a name.
+            // Podman also matches a prefix of a name.
             Ok(inspected) if inspected["Name"] == name => Ok(Volume::of(&inspected)),
             Err(error) if error.kind != EngineErrorKind::Missing => Err(error),
             Ok(_) | Err(_) => Ok(Volume::Missing),
         }
     }
 
-    /// Makes the volumes that a standby lacks, and keeps them from being pruned.
+    /// Creates the volumes that are missing on a standby, and protects them from pruning.
     pub(crate) async fn provide_volumes(&self, roots: &[DataRoot], program: &ProgramSpec) -> Result<(), EngineError> {
         let mut has_made_any = false;
         for root in roots {
@@ -69,10 +69,10 @@ impl SystemEngine {
         self.0.images.export(image, file).await
     }
 
-    /// Gives the engine an image that [`Self::export_image`] has written on any host, unless it has that.
+    /// Loads an image that [`Self::export_image`] wrote on any host, unless the engine already has it.
     pub(crate) async fn import_image(&self, image: PinnedImage, file: File) -> Result<(), EngineError> {
         let images = self.0.images.clone();
-        // An import that ended with its caller would leave an image that no record knows.
+        // Spawn a task, because an import that is canceled along with its caller would leave an untracked image.
         let importing = tokio::spawn(async move { images.import(&image, file).await });
         importing.await.unwrap_or_else(|lost| Err(EngineError::unavailable(format!("the import has stopped: {lost}"))))
     }
@@ -81,14 +81,14 @@ impl SystemEngine {
         self.0.images.has(image).await
     }
 
-    /// How the users in containers are numbered on the disk, in words.
+    /// Describes how container user IDs map to IDs on disk.
     pub(crate) async fn user_mapping(&self) -> Result<String, EngineError> {
         let info = self.0.client.get("/info").await?;
         let has = |option: &str| items(&info["SecurityOptions"]).iter().any(|listed| listed == option);
         Ok(if has("name=rootless") {
             "a rootless engine".to_owned()
         } else if has("name=userns") {
-            // The directory is named after the numbers of root's user and group.
+            // The directory is named after the UID and GID that root is mapped to.
             format!("users remapped to {}", text(&info["DockerRootDir"]).rsplit('/').next().unwrap_or_default())
         } else {
             "the host's users".to_owned()

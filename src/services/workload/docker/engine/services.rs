@@ -1,4 +1,4 @@
-//! The engine's calls for single services of a project.
+//! The engine operations on individual services of a Compose project.
 
 use std::{
     collections::BTreeMap,
@@ -30,10 +30,10 @@ use crate::workload::docker::{
     project::{creation::Creation, exits, export::export, naming},
 };
 
-/// How long the engine may take to kill a container whose time to stop is over, and to answer.
+/// How long the engine may take to kill a container and respond, after the stop timeout has expired.
 const KILL_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// How long the services wait for a write to the disk, which then goes on without them.
+/// How long the services wait for a disk write. After that, the write continues in the background.
 const WRITE_WAIT: Duration = Duration::from_secs(5);
 
 impl Shared {
@@ -56,7 +56,7 @@ impl Shared {
 }
 
 impl SystemEngine {
-    /// Where this host has a root, unless the engine mounts it only for a container.
+    /// Returns the host path of a data root, or `None` if the volume is missing or is only mounted for containers.
     async fn directory(&self, root: &DataRoot) -> Result<Option<PathBuf>, EngineError> {
         Ok(match root {
             DataRoot::Path(path) => Some(path.into()),
@@ -81,7 +81,7 @@ async fn write(workload: Name, work: impl FnOnce(&Name) -> io::Result<()> + Send
     let _ = timeout(WRITE_WAIT, writing).await;
 }
 
-/// Puts the files back that a later revision has replaced in the relative bind mounts of a plan.
+/// Restores the files in a plan's relative bind mounts if a later revision replaced them.
 fn follow_deployed_files(lasting: &Lasting, plan: &ContainerPlan) {
     let wanted = plan.definition.as_ref().map(fingerprints).unwrap_or_default();
     for mount in plan.program.containers.iter().flat_map(|containers| &containers.mounts) {
@@ -95,7 +95,8 @@ fn follow_deployed_files(lasting: &Lasting, plan: &ContainerPlan) {
 impl ProjectEngine for SystemEngine {
     fn services(&self, plan: &ContainerPlan) -> Result<Vec<Service>, EngineError> {
         let mut all = services(plan)?;
-        // On Podman the Compose tool creates the containers itself, and would replace the old ones in doing so.
+        // On Podman, the Compose tool creates the containers directly and would replace the old ones, so they cannot
+        // overlap.
         if lock(&self.0.info).as_ref().is_some_and(|info| info.is_podman) {
             for service in &mut all {
                 service.starts_first = false;
@@ -107,7 +108,7 @@ impl ProjectEngine for SystemEngine {
 
     fn provide(&self, plan: Arc<ContainerPlan>, site: Site) -> EngineFuture<()> {
         self.with(|shared| async move {
-            // The containers that exist need no image by its name.
+            // Existing containers do not need image names.
             let ingredients = (BTreeMap::new(), shared.known_info().await?);
             let setup = shared.setup_at(&plan, &site, &ingredients);
             shared.creation(&setup, &site).provide().await?;
@@ -135,7 +136,7 @@ impl ProjectEngine for SystemEngine {
     fn start(&self, container: String) -> EngineFuture<()> {
         self.with(|shared| async move {
             match shared.act(&container, "start", &Value::Null).await {
-                // Some releases of the engine report a pruned network as an error of their own.
+                // Some engine versions report a pruned network with a different status.
                 Err(error) if error.message.contains("network") && error.message.ends_with("not found") => {
                     Err(EngineError { kind: EngineErrorKind::Missing, ..error })
                 }

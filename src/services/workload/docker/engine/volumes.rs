@@ -1,4 +1,4 @@
-//! When the engine's port renews the holder of this host's volumes, and when it lets them go.
+//! Decides when to renew or remove the holder, the container that protects this host's volumes from pruning.
 
 use std::{fs, path::Path};
 
@@ -9,7 +9,7 @@ use super::{DIRECTORY, OWNER_FILE, Shared, SystemEngine};
 use crate::workload::docker::{client::Client, mounts::holder::Holders, names::Names};
 
 impl Shared {
-    /// Holds the volumes that a snapshot claims.
+    /// Protects the volumes that a snapshot claims.
     pub(super) async fn keep_volumes(&self, claims: VolumeClaims) -> Result<(), EngineError> {
         let mut has_claims = self.has_claims.lock().await;
         self.claims.replace(claims).await;
@@ -17,14 +17,15 @@ impl Shared {
         self.renew_holder().await
     }
 
-    /// Holds a volume that this node has just made, before a copy is written to it.
+    /// Protects a volume that this node has just created, before a copy is written to it.
     pub(super) async fn hold_new_volumes(&self) {
         let has_claims = self.has_claims.lock().await;
-        // The stored claims may lack volumes that a holder has. The first snapshot's claims follow in a moment.
+        // The stored claims may omit volumes that the current holder protects. The first snapshot's claims will arrive
+        // shortly.
         if !*has_claims {
             return;
         }
-        // A copy without a holder is better than none. The preparer tries again, and warns.
+        // An unprotected copy is better than no copy. The preparer retries, and logs a warning.
         if let Err(error) = self.renew_holder().await {
             tracing::debug!(%error, "a new volume has no holder yet");
         }
@@ -38,11 +39,11 @@ impl Shared {
 }
 
 impl SystemEngine {
-    /// Removes the holder of the node with this data directory, which would otherwise run on without that node. The
-    /// volumes stay. A node that still runs makes a new holder.
+    /// Removes the holder of the node with this data directory, which would otherwise keep running without the node.
+    /// The volumes are kept. If the node is still running, it creates a new holder.
     #[doc(hidden)]
     pub async fn release_volumes(data: &Path, socket: &Path) -> Result<(), EngineError> {
-        // A node without a mark has created nothing.
+        // A node without a mark has not created anything.
         let Ok(owner) = fs::read_to_string(data.join(DIRECTORY).join(OWNER_FILE)) else { return Ok(()) };
         let client = Client::new(socket.to_owned());
         let names = Names::new(owner);

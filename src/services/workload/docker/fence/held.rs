@@ -1,5 +1,5 @@
-//! The first processes of a replica's containers. A keeper holds each by a pidfd, so it never signals a stranger that
-//! has got the same pid.
+//! Tracks the first process of each of a replica's containers. The keeper holds a pidfd for each, so it never signals
+//! an unrelated process that reused the PID.
 
 use std::{
     future::poll_fn,
@@ -29,10 +29,10 @@ use crate::workload::{
     process::KILLED,
 };
 
-/// The digits of a container's full id. A shorter text could be part of the name of any cgroup.
+/// The length of a full container ID. A shorter string could match part of any cgroup's name.
 const ID_DIGITS: usize = 64;
 
-/// The real-time signals, as engines number them.
+/// The range of real-time signals, as engines number them.
 const REAL_TIME_MIN: i32 = 34;
 const REAL_TIME_MAX: i32 = 64;
 
@@ -40,21 +40,22 @@ struct Held {
     container: String,
     pid: Pid,
     pidfd: AsyncFd<OwnedFd>,
-    /// The container's own cgroup, unless the runtime has made none in version 2.
+    /// The container's own cgroup, or `None` if the runtime did not create a v2 cgroup.
     group: Option<PathBuf>,
     stop_signal: i32,
     is_one_off: bool,
     rule: StopRule,
-    /// When it got its stop signal.
+    /// When the stop signal was sent.
     signalled: Option<Instant>,
     tie: Option<Tie>,
     has_exited: bool,
-    /// The exit status. It is known only for a tied process, since the keeper is not its parent.
+    /// The exit status. The keeper is not the parent, so it learns the status only for a tied process.
     status: Option<u8>,
 }
 
 impl Held {
-    /// Fails unless the process runs in a cgroup that is named after its container.
+    /// Opens a pidfd for the process. Fails unless the process is running in a cgroup that is named after its
+    /// container.
     fn open(process: &FirstProcess) -> Result<Self, String> {
         let FirstProcess { container, stop_signal, is_one_off, .. } = process.clone();
         if container.len() != ID_DIGITS || !container.bytes().all(|digit| digit.is_ascii_hexdigit()) {
@@ -68,7 +69,8 @@ impl Held {
         let pid = i32::try_from(process.pid).ok().and_then(Pid::from_raw);
         let pid = pid.ok_or_else(|| failed(io::ErrorKind::InvalidInput.into()))?;
         let pidfd = pidfd_open(pid, PidfdFlags::empty()).map_err(|error| failed(error.into()))?;
-        // Read after the pidfd was opened and before its process has exited, so both are of the same process.
+        // Read this after opening the pidfd, and check afterwards that the process is alive, so both refer to the same
+        // process.
         let groups = std::fs::read_to_string(format!("/proc/{}/cgroup", process.pid)).map_err(failed)?;
         if has_exited(&pidfd) {
             return Err(format!("the container {short} has exited"));
@@ -98,8 +100,8 @@ impl Held {
     fn signal(&self, signal: i32) -> io::Result<()> {
         let pidfd = libc::c_long::from(self.pidfd.as_raw_fd());
         let signal = libc::c_long::from(signal);
-        // SAFETY: the null pointer has the kernel fill in the signal's details, so it touches no memory of ours. The
-        // borrow keeps the descriptor open.
+        // SAFETY: a null pointer tells the kernel to fill in the signal info itself, so it accesses none of our memory.
+        // The borrow keeps the descriptor open.
         #[allow(unsafe_code, reason = "no safe wrapper sends a real-time signal, which stops a container with systemd")]
         let failed = unsafe { libc::syscall(libc::SYS_pidfd_send_signal, pidfd, signal, null::<u8>(), 0_usize) };
         if failed == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
@@ -110,11 +112,12 @@ fn has_exited(pidfd: &OwnedFd) -> bool {
     poll(&mut [PollFd::new(pidfd, PollFlags::IN)], Some(&Timespec::default())).is_ok_and(|ready| ready > 0)
 }
 
-/// The outermost cgroup that names the container, from a process's list. The process may be in one further inside.
+/// Finds the outermost cgroup in a process's cgroup path that is named after the container. The process may be in a
+/// nested cgroup.
 fn own_group(root: &Path, groups: &str, container: &str) -> Option<PathBuf> {
     let mut path = root.to_owned();
     for part in Path::new(cgroup::unified_path(groups)?).components() {
-        // A path with `..` leads out of the cgroups that this process sees.
+        // A path that contains `..` is outside the cgroups that this process can see.
         let Component::Normal(name) = part else { return None };
         path.push(name);
         if name.to_string_lossy().contains(container) {
@@ -124,7 +127,7 @@ fn own_group(root: &Path, groups: &str, container: &str) -> Option<PathBuf> {
     None
 }
 
-/// A signal as engines write it: a number, or a name in any case, with or without `SIG`.
+/// Parses a signal in the engines' syntax: a number, or a case-insensitive name with or without `SIG`.
 pub(crate) fn signal_number(text: &str) -> Option<i32> {
     let upper = text.to_ascii_uppercase();
     let name = upper.strip_prefix("SIG").unwrap_or(&upper);
@@ -158,7 +161,7 @@ impl Containers {
         Self { record, held: Vec::new(), wants_tie, is_stopping: false }
     }
 
-    /// Finds containers that run already, and does nothing to them yet.
+    /// Opens containers that are already running, without affecting them yet.
     pub(super) fn original(processes: &[FirstProcess], wants_tie: bool) -> Result<Self, String> {
         let held = processes.iter().map(Held::open).collect::<Result<Vec<_>, _>>()?;
         let groups: Option<Vec<PathBuf>> = held.iter().map(|process| process.group.clone()).collect();
@@ -170,8 +173,8 @@ impl Containers {
         Ok(Self { held, ..containers })
     }
 
-    /// Makes them the services of a project, of which `originals` run already. If none does, the node may start those
-    /// again that have one of the cgroups in `earlier`.
+    /// Turns this into the containers of a project, of which `originals` are already running. If none are running, the
+    /// node may restart the originals whose cgroups are in `earlier`.
     pub(super) fn of_project(
         mut self,
         originals: &[FirstProcess],
@@ -195,9 +198,9 @@ impl Containers {
         Ok(self)
     }
 
-    /// Takes a container that has started behind the gate.
+    /// Starts tracking a container that was started behind the gate.
     pub(super) fn hold(&mut self, process: &FirstProcess, rule: Option<StopRule>) -> Result<(), String> {
-        // A service may restart for ever.
+        // Forget exited processes, because a service may restart indefinitely.
         self.held.retain(|held| !held.has_exited || !held.is_one_off);
         let is_same = |held: &Held| held.container == process.container && held.pid.as_raw_pid() as u32 == process.pid;
         let rule = rule.unwrap_or_default();
@@ -215,8 +218,8 @@ impl Containers {
         Ok(())
     }
 
-    /// During a stop, signals the containers that no running one depends on, and kills those whose grace period is
-    /// over. Without `has_time`, all are signalled at once.
+    /// During a stop, signals the containers that no running container depends on, and kills those whose grace period
+    /// has expired. If `has_time` is false, all containers are signaled immediately.
     pub(super) fn signal_due(&mut self, has_time: bool) {
         if !self.is_stopping {
             return;
@@ -224,7 +227,7 @@ impl Containers {
         let running = self.held.iter().filter(|held| !held.has_exited && has_time);
         let needed: Vec<String> = running.flat_map(|held| held.rule.needs.iter().cloned()).collect();
         for held in self.held.iter_mut().filter(|held| !held.has_exited) {
-            // It may have exited.
+            // Ignore errors, because the process may have exited.
             let _ = match held.signalled {
                 None if needed.contains(&held.rule.service) => Ok(()),
                 None => {
@@ -237,7 +240,7 @@ impl Containers {
         }
     }
 
-    /// Brings the record of a project up to date.
+    /// Updates the project's record with the containers that are running.
     pub(super) fn note_running(&mut self) {
         if let Some(project) = &mut self.record.project {
             project.running =
@@ -246,7 +249,7 @@ impl Containers {
         }
     }
 
-    /// Whether nothing runs behind the gate. If so, the gate is closed, and that stays true.
+    /// Returns whether nothing is running behind the gate. If so, closes the gate so that this stays true.
     pub(super) fn has_only_originals(&self) -> bool {
         let enclosure = &self.record.enclosure;
         let is_empty = || enclosure.gate.as_ref().is_none_or(|gate| Cgroup::at(gate.cgroup.clone().into()).is_empty());
@@ -259,7 +262,8 @@ impl Containers {
         }
     }
 
-    /// A container that cannot be tied runs all the same, and the record says so.
+    /// Ties a container to the keeper. If that fails, the container still runs, and the record shows why it is not
+    /// tied.
     fn tie(&mut self, index: usize) {
         let held = &mut self.held[index];
         match self.wants_tie.then(|| Tie::new(held.pid)) {
@@ -271,7 +275,7 @@ impl Containers {
         }
     }
 
-    /// Begins to untie all containers. [`Self::look`] completes that.
+    /// Starts to untie all containers. [`Self::look`] finishes the job.
     pub(super) fn untie_all(&mut self) {
         for tie in self.held.iter_mut().filter_map(|held| held.tie.as_mut()) {
             tie.release();
@@ -288,7 +292,7 @@ impl Containers {
         held.signal(signal).map_err(|error| format!("could not signal the container: {error}"))
     }
 
-    /// Completes when a process has exited since the last time.
+    /// Completes when a process has exited since the last call.
     pub(super) async fn next_exit(&self) {
         poll_fn(|context| {
             for held in self.held.iter().filter(|held| !held.has_exited) {
@@ -302,10 +306,10 @@ impl Containers {
         .await;
     }
 
-    /// Passes on the signals that wait at a tie, and notes which processes have exited.
+    /// Forwards pending signals to tied processes, and records which processes have exited.
     pub(super) fn look(&mut self) {
         for held in self.held.iter_mut().filter(|held| !held.has_exited) {
-            // In this order, the tie has the status of every process that is found to have exited.
+            // Check for the exit first, so that the tie has the status of every process that is seen to have exited.
             held.has_exited = has_exited(held.pidfd.get_ref());
             let Some(end) = held.tie.as_ref().and_then(Tie::pass_on) else { continue };
             held.tie = None;
@@ -336,7 +340,7 @@ impl Subject for Containers {
     }
 
     fn terminate(&mut self) {
-        // If this fails, the kill tries again, and proves nothing until the gate is closed.
+        // If this fails, the kill step retries, and does not report success until the gate is closed.
         self.record.enclosure.close();
         self.is_stopping = true;
     }
@@ -344,7 +348,7 @@ impl Subject for Containers {
     fn kill_all(&mut self) -> bool {
         let is_empty = self.record.enclosure.kill();
         for held in &self.held {
-            // A privileged program may have left its cgroup.
+            // A privileged program may have escaped its cgroup.
             let _ = held.signal(libc::SIGKILL);
         }
         self.look();

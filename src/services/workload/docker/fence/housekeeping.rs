@@ -1,5 +1,5 @@
-//! What a node does for the cgroups around replicas, where no deadline depends on it. A slice belongs to systemd, so
-//! systemd is asked to limit it and to remove it.
+//! Maintenance of the replicas' cgroups that the node performs, because no deadline depends on it. systemd owns the
+//! slices, so they are limited and removed through `systemctl`.
 
 use std::{
     fs,
@@ -22,13 +22,13 @@ use crate::workload::{
     replicas::RunningReplica,
 };
 
-/// How long the engine gets to read and remove the cgroups of containers that have stopped. It takes milliseconds.
+/// How long to let the engine read and remove the cgroups of stopped containers. It normally takes milliseconds.
 const ENGINE_WAIT: Duration = Duration::from_secs(2);
 
-/// systemd answers in milliseconds, and in seconds while it reloads.
+/// systemd normally responds in milliseconds, but takes seconds while it is reloading.
 const SYSTEMCTL_MAX: Duration = Duration::from_secs(30);
 
-/// Sets the limits of a replica's slice, and cleans up after the replica's end.
+/// Sets the limits on a replica's slice, and cleans up after the replica stops.
 pub(super) async fn accompany(replica: Arc<RunningReplica>) {
     let Some(record) = replica.containers() else { return };
     let limited = record.enclosure.slice().filter(|_| record.limits != Limits::default());
@@ -38,12 +38,12 @@ pub(super) async fn accompany(replica: Arc<RunningReplica>) {
     replica.ended().await;
     drop(replica);
     sleep(ENGINE_WAIT).await;
-    // A lasting slice has the same limits under its next keeper, which may be running by now.
+    // A persistent slice keeps the same limits under its next keeper, which may already be running.
     if let Some(slice) = limited
         && record.enclosure.lasting_home.is_none()
     {
-        // The slice's settings are removed directly. `systemctl revert` would reload systemd, or else make it report
-        // all units of the host as outdated.
+        // Remove the slice's settings directly. `systemctl revert` would either reload systemd or make it report every
+        // unit on the host as outdated.
         let _ = fs::remove_dir_all(format!("/run/systemd/system.control/{slice}.d"));
     }
     remove_left_over().await;
@@ -55,7 +55,7 @@ fn properties(limits: Limits) -> Vec<String> {
     memory.into_iter().flatten().chain(cpu).chain(limits.tasks.map(|tasks| format!("TasksMax={tasks}"))).collect()
 }
 
-/// Whether the kernel limits the containers that run as their workload says.
+/// Returns whether the kernel enforces the workload's limits on the running containers.
 pub(super) fn is_limited(record: &ContainerRecord) -> bool {
     let limits = record.limits;
     record
@@ -64,13 +64,13 @@ pub(super) fn is_limited(record: &ContainerRecord) -> bool {
         .all(|group| group.has_limits(limits) || group.is_empty() || engine_limits(&group, limits))
 }
 
-/// Whether the replica has one container, which the engine has limited in the hierarchies of version 1.
+/// Returns whether the replica has a single container, and the engine has limited it in the cgroup v1 hierarchies.
 fn engine_limits(group: &Cgroup, limits: Limits) -> bool {
     let Some(root) = cgroup::root() else { return false };
     let containers: Vec<PathBuf> = entries(group.path()).into_iter().filter(|path| path.is_dir()).collect();
     let [container] = &containers[..] else { return false };
     let Ok(name) = container.strip_prefix(&root) else { return false };
-    // Without a limit, these files have -1, `max`, or nearly the highest signed number.
+    // Without a limit, these files contain -1, `max`, or a value close to `i64::MAX`.
     let is_set = |controller: &str, file: &str| {
         let value = fs::read_to_string(root.with_file_name(controller).join(name).join(file)).unwrap_or_default();
         value.trim().parse::<u64>().is_ok_and(|value| value < 1 << 62)
@@ -80,7 +80,7 @@ fn engine_limits(group: &Cgroup, limits: Limits) -> bool {
         && (limits.tasks.is_none() || is_set("pids", "pids.max"))
 }
 
-/// Removes the empty cgroups of replicas that have ended. A start that failed at a closed gate makes them anew.
+/// Removes the empty cgroups of stopped replicas. A start that fails at a closed gate can recreate them.
 pub(super) async fn remove_left_over() {
     let Some(root) = cgroup::root() else { return };
     for slice in left_over(&root.join(PARENT_SLICE)) {
@@ -89,7 +89,7 @@ pub(super) async fn remove_left_over() {
             systemctl(&["stop", "--no-block", &name], &[]).await;
         }
     }
-    // Beside version 2, each controller of version 1 has a hierarchy.
+    // On a hybrid host, each v1 controller has its own hierarchy in addition to v2.
     let hierarchies = if cgroup::is_hybrid() { entries(&root.with_file_name("")) } else { vec![root] };
     for group in hierarchies.iter().flat_map(|hierarchy| left_over(&hierarchy.join(PARENT))) {
         group.remove();
@@ -105,10 +105,10 @@ fn entries(directory: &Path) -> Vec<PathBuf> {
     fs::read_dir(directory).into_iter().flatten().flatten().map(|entry| entry.path()).collect()
 }
 
-/// A failure is logged. A limit that is missing also shows in the replica's status.
+/// Runs `systemctl` and logs any failure. A missing limit is also reported in the replica's status.
 async fn systemctl(words: &[&str], properties: &[String]) {
     let mut command = Command::new("systemctl");
-    // systemctl would report its own exit to the node's service manager.
+    // Unset `NOTIFY_SOCKET`, or systemctl would report its own exit to the node's service manager.
     command.args(words).args(properties).env_remove("NOTIFY_SOCKET").stdin(Stdio::null()).kill_on_drop(true);
     let error = match timeout(SYSTEMCTL_MAX, command.output()).await {
         Ok(Ok(output)) if output.status.success() => return,

@@ -1,11 +1,13 @@
-//! The keeper of a replica that consists of containers. The node asks the engine to start them, and this process stops
-//! them by their deadline. Once the deadline counts, it waits for no engine, node or disk.
+//! The keeper (watchdog process) of a container replica. The node starts the containers through the engine, and the
+//! keeper stops them by their deadline. Once the countdown has started, the keeper never waits for the engine, the node
+//! or the disk.
 //!
-//! 1. The keeper reads a `FenceSpec`, publishes its record, opens the gate, and reports that the replica runs.
+//! 1. The keeper reads a `FenceSpec`, publishes its record, opens the gate, and reports that the replica is running.
 //! 2. The node starts each container, and asks the keeper to hold its first process.
-//! 3. In a stop, the keeper closes the gate and signals the containers. It reports the end once none is left.
+//! 3. To stop the replica, the keeper closes the gate and signals the containers. It reports the stop once all are
+//!    gone.
 //!
-//! An *original* is a container that Postroad has adopted and not created. It runs already, and has no gate.
+//! An *original* is a container that Postroad adopted instead of creating. It is already running, and has no gate.
 
 use std::{env, io, path::Path, time::Duration};
 
@@ -46,11 +48,11 @@ use crate::workload::{
 const STOPPING: &str = "the replica is already stopping";
 const GIVEN_BACK: &str = "the original is being given back";
 
-/// During a stop, how often the keeper looks for containers whose grace period is over.
+/// How often the keeper checks for expired grace periods during a stop.
 const STOP_LOOK: Duration = Duration::from_millis(50);
 
-/// The first line that the keeper gets. A keeper of an earlier release cannot read it, and starts nothing. Fields are
-/// only added, each with a default.
+/// The first message that the keeper receives. A keeper from an earlier release cannot parse it, and starts nothing.
+/// Fields may only be added, and each new field needs a default.
 #[derive(Serialize, Deserialize)]
 pub(super) struct FenceSpec {
     replica: ReplicaId,
@@ -76,16 +78,16 @@ enum Subject {
     },
 }
 
-/// What a node asks of the keeper.
+/// A request from the node to the keeper.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) enum Action {
-    /// Watch, signal and tie a container that has started behind the gate.
+    /// Watch, signal and tie a container that was started behind the gate.
     Hold(FirstProcess),
     /// Record that all containers have been started and held.
     Started,
     /// Send a signal to the first process of a container.
     Signal { container: String, signal: ProcessSignal },
-    /// Untie an original and exit, while its containers run on.
+    /// Untie an original and exit, leaving its containers running.
     Detach,
     /// Like `Hold`, for a container of a project.
     HoldService(FirstProcess, StopRule),
@@ -118,7 +120,7 @@ impl FenceSpec {
     }
 }
 
-/// Keeps the replica that the node's first line names, and says in the end what became of it.
+/// Supervises the replica that the node's first message describes, and finally reports how it ended.
 pub(crate) async fn serve(order: &str, mut node: Node) -> io::Result<()> {
     forbid_core_dumps()?;
     let spec: FenceSpec = read(order).ok_or(io::ErrorKind::InvalidData)?;
@@ -129,7 +131,7 @@ pub(crate) async fn serve(order: &str, mut node: Node) -> io::Result<()> {
     Ok(())
 }
 
-/// After an error nothing is left of a gate, and an original is unharmed.
+/// Runs the replica's life cycle. On error, no gate is left behind and an original is unaffected.
 async fn keep(spec: &FenceSpec, node: &mut Node, kill_timer: &mut KillTimer) -> Result<ReplicaEnd, StartError> {
     let signals = (signal(SignalKind::child())?, signal(SignalKind::terminate())?);
     let root = cgroup::root().ok_or_else(|| io::Error::other("cgroup v2 is not mounted"))?;
@@ -145,11 +147,11 @@ async fn keep(spec: &FenceSpec, node: &mut Node, kill_timer: &mut KillTimer) -> 
             let enclosure = if held.lasting.is_empty() {
                 Enclosure::gated(&spec.replica, *cgroup_driver, &root)
             } else {
-                // The keepers' directory tells the projects of several nodes apart.
+                // Include the keepers' directory to distinguish the projects of multiple nodes on one host.
                 let identity = format!("{} {}", env::current_dir()?.display(), held.lasting);
                 Enclosure::lasting(&spec.replica, &identity, *cgroup_driver, &root)
             };
-            // Without their record, clones take the place of the originals that have stopped.
+            // If the record cannot be read, clones replace the stopped originals.
             let earlier = Originals::within(Path::new(".")).groups(&spec.replica.workload).unwrap_or_default();
             let gated = Containers::gated(enclosure, *limits, spec.is_tied);
             gated.of_project(originals, earlier, held.clone()).map_err(not_held)?
@@ -160,7 +162,7 @@ async fn keep(spec: &FenceSpec, node: &mut Node, kill_timer: &mut KillTimer) -> 
         label: spec.label(),
         boot: boot(),
         keeper,
-        // Containers have no common first process, and are found by their cgroups. So the keeper stands in.
+        // Containers have no common first process and are found by their cgroups, so the keeper is a placeholder.
         first: keeper,
         containment: ContainmentKind::Cgroup,
         group: None,
@@ -177,7 +179,7 @@ async fn keep(spec: &FenceSpec, node: &mut Node, kill_timer: &mut KillTimer) -> 
             Ok(Watch { countdown, containers, record, node, detach: None }.run(listener, signals).await)
         }
         Err(error) => {
-            // Originals that had stopped before keep their seals.
+            // Originals that were already stopped keep their seals.
             if containers.is_running() {
                 leave_original(&record.label);
             }
@@ -188,7 +190,7 @@ async fn keep(spec: &FenceSpec, node: &mut Node, kill_timer: &mut KillTimer) -> 
     end
 }
 
-/// Records the replica, and then opens its gate.
+/// Publishes the replica's record, and then opens its gate.
 fn start<'a>(
     spec: &FenceSpec,
     record: &KeeperRecord,
@@ -212,22 +214,22 @@ fn start<'a>(
     Ok((listener, Countdown::start(spec.deadline, node, kill_timer)?))
 }
 
-/// Keeps later nodes from killing and sealing an original that runs on without this keeper. Its services that were
-/// replaced lose their seals here, since the record that names them goes.
+/// Releases an original that keeps running without this keeper, so that a later node process does not kill and seal it.
+/// Its replaced services are unsealed now, because the record that lists them is removed.
 fn leave_original(label: &ReplicaLabel) {
     withdraw(label);
-    // If this fails, the node's own removal of the seal forgets the original.
+    // If this fails, the node forgets the original when it removes the seal itself.
     let _ = Originals::within(Path::new(".")).unseal(&label.policy);
 }
 
-/// A replica, until it is proved gone or detached.
+/// The state of the keeper's main loop, which runs until the replica is proven gone or is detached.
 struct Watch<'a> {
     countdown: Countdown<'a>,
     containers: Containers,
-    /// As the node was last told.
+    /// The record that was last reported to the node.
     record: KeeperRecord,
     node: &'a mut Node,
-    /// The request that waits until all containers are untied.
+    /// The ID of a detach request that is waiting for all containers to be untied.
     detach: Option<u64>,
 }
 
@@ -239,7 +241,7 @@ impl Watch<'_> {
     ) -> ReplicaEnd {
         self.report();
         while self.countdown.phase() != Phase::Gone {
-            // The containers come last, so that no flood of signals delays a renewal.
+            // Poll the containers last, so that a flood of signals cannot delay a lease renewal.
             let event = select! {
                 biased;
                 () = &mut self.countdown.timer => Some(Event::Timer),
@@ -315,12 +317,12 @@ impl Watch<'_> {
                 return;
             }
         };
-        // The node knows the new state by the time it has the answer.
+        // Report first, so that the node has the new state by the time it gets the reply.
         self.report_changes();
         self.node.tell(&Report::Answer(Answer::new(request, outcome)));
     }
 
-    /// Answers a request to detach once its outcome is known. The deadline holds until then.
+    /// Replies to a detach request once its outcome is known. The deadline stays in force until then.
     fn has_detached(&mut self) -> bool {
         let is_running = self.countdown.phase() == Phase::Running;
         let is_tied = self.containers.is_tied();

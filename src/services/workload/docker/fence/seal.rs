@@ -1,5 +1,6 @@
-//! An original has no gate, since Postroad has not created it. Once it has stopped, its cgroups are made anew and
-//! frozen. That is the seal: runc refuses to start a container in a frozen cgroup, and crun waits in it.
+//! Seals stopped originals so that they cannot start again. An original has no gate, because Postroad did not create
+//! it. Instead, its cgroups are recreated and frozen after it stops. runc refuses to start a container in a frozen
+//! cgroup, and crun blocks in it.
 
 use std::{
     fs::{self, File},
@@ -16,16 +17,16 @@ use crate::workload::{
     process::boot,
 };
 
-/// The cgroups of the originals that keepers have held, in a file for each workload. The files outlast a reboot.
+/// Records the cgroups of the originals that keepers have held, in one file per workload. The files survive a reboot.
 #[derive(Clone, Debug)]
 pub(super) struct Originals(PathBuf);
 
 #[derive(Default, Serialize, Deserialize)]
 struct Original {
     groups: Vec<PathBuf>,
-    /// The boot in which a keeper has held it.
+    /// The ID of the boot during which a keeper held the original.
     boot: String,
-    /// Whether all its containers have been sealed since.
+    /// Whether all of its containers have been sealed since then.
     was_sealed: bool,
 }
 
@@ -36,7 +37,7 @@ impl Original {
 }
 
 impl Originals {
-    /// Those in the directory of keepers.
+    /// Opens the records in the keepers' directory.
     pub(super) fn within(directory: &Path) -> Self {
         Self(directory.join("originals"))
     }
@@ -61,7 +62,7 @@ impl Originals {
         }
     }
 
-    /// A workload without an original has one without cgroups.
+    /// Reads a workload's record. A workload without an original gets an empty record.
     fn read(&self, workload: &Name) -> Result<Original, String> {
         let path = self.0.join(workload.as_str());
         match fs::read_to_string(&path) {
@@ -71,7 +72,7 @@ impl Originals {
         }
     }
 
-    /// Seals every container that can be sealed, also if another one cannot.
+    /// Seals all containers of a workload's original. If one fails, the others are still sealed.
     pub(super) fn seal(&self, workload: &Name) -> Result<(), String> {
         let failed = |error: io::Error| format!("could not seal the original: {error}");
         let original = self.read(workload)?;
@@ -83,14 +84,14 @@ impl Originals {
         self.write(workload, &Original { was_sealed: true, ..original }).map_err(failed)
     }
 
-    /// Seals one container, while the others of its project may run on.
+    /// Seals one container. The other containers of its project may keep running.
     pub(super) fn seal_container(&self, workload: &Name, container: &str) -> Result<(), String> {
         let is_own = |group: &Cgroup| group.path().to_string_lossy().contains(container);
         let group = self.read(workload)?.cgroups().find(is_own).ok_or("the original's cgroup is not on record")?;
         seal(&group).map_err(|error| format!("could not seal the original: {error}"))
     }
 
-    /// Lets one container start again, whose cgroup a keeper holds.
+    /// Allows one container to start again. A keeper must be holding its cgroup.
     pub(super) fn unseal_container(&self, workload: &Name, container: &str) -> Result<(), String> {
         let original = self.read(workload)?;
         for group in original.cgroups().filter(|group| group.path().to_string_lossy().contains(container)) {
@@ -111,14 +112,14 @@ impl Originals {
         entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok()).collect()
     }
 
-    /// A reboot removes all seals. Within one boot, only the engine can tell that it is done with an original: systemd
-    /// removes an empty scope before the runtime has cleaned up.
+    /// Recreates the seals that a reboot removed. Originals from the current boot are skipped, because only the engine
+    /// knows when it is done with them: systemd removes an empty scope before the runtime has cleaned up.
     pub(super) fn renew_seals(&self) {
         for workload in self.workloads() {
             if self.read(&workload).is_ok_and(|original| original.boot != boot())
                 && let Err(error) = self.seal(&workload)
             {
-                // The node tries again when it has asked the engine.
+                // The node retries after it has queried the engine.
                 tracing::debug!("{workload}: {error}");
             }
         }
@@ -131,7 +132,7 @@ impl Originals {
             if group.is_empty() {
                 fs::remove_dir(group.path()).map_err(failed)?;
             } else if original.was_sealed || cgroup::is_hybrid() {
-                // A start waits in the seal, and may go on now. Otherwise a person has paused the container.
+                // A start is blocked in the seal and may now continue. In any other case, a user paused the container.
                 group.freeze(false).map_err(failed)?;
             }
         }
@@ -143,7 +144,7 @@ fn seal(group: &Cgroup) -> io::Result<()> {
     if !group.path().exists() {
         Cgroup::make(group.path())?.freeze(true)?;
         if !group.is_empty() {
-            // A start has come in between, and would hang for ever.
+            // A start raced with the seal, and would hang forever if the cgroup stayed frozen.
             group.freeze(false)?;
         }
     }
@@ -152,7 +153,8 @@ fn seal(group: &Cgroup) -> io::Result<()> {
     } else if group.is_frozen() {
         Ok(())
     } else {
-        // The engine would remove the seal with the cgroup, or be left with a container that it cannot clean up.
+        // Sealing now would either be undone when the engine removes the cgroup, or leave a container that the engine
+        // cannot clean up.
         Err(io::Error::other("the engine has not removed its cgroup yet"))
     }
 }

@@ -1,8 +1,8 @@
-//! The tie between a keeper and a container: the keeper traces the container's first process with `PTRACE_O_EXITKILL`,
-//! so the kernel kills that process when the keeper dies. In return the process waits at each signal until the keeper
-//! passes the signal on.
+//! Ties a container to its keeper. The keeper traces the container's first process with `PTRACE_O_EXITKILL`, so the
+//! kernel kills that process if the keeper dies. The cost is that the process stops at each signal until the keeper
+//! forwards it.
 //!
-//! The kernel ties a process to one thread, so all calls come from the keeper's main thread.
+//! A tracee belongs to a single thread, so all calls must come from the keeper's main thread.
 
 use std::{fs, io};
 
@@ -14,13 +14,13 @@ use rustix::{
 
 use crate::workload::process::exit_status;
 
-/// A processor raises these again when the instruction is repeated.
+/// The CPU raises these signals again when the faulting instruction is retried.
 const FAULTS: [i32; 4] = [libc::SIGSEGV, libc::SIGBUS, libc::SIGILL, libc::SIGFPE];
 
-/// The kernel raises these after the instruction.
+/// The kernel raises these signals after the instruction has executed.
 const TRAPS: [i32; 2] = [libc::SIGTRAP, libc::SIGSYS];
 
-/// The requests that take a number or nothing, with their values from `<linux/ptrace.h>`.
+/// The ptrace requests that take an integer or no argument. The values are from `<linux/ptrace.h>`.
 #[derive(Clone, Copy)]
 enum Ptrace {
     Continue = 7,
@@ -38,15 +38,15 @@ pub(super) struct Tie {
 }
 
 pub(super) enum TieEnd {
-    /// With this status, as shells have it.
+    /// The process exited with this status, encoded as a shell would report it.
     Exited(u8),
     Released,
-    /// The process is no longer traced, though nobody has asked for that.
+    /// The process is no longer traced, although no release was requested.
     Lost,
 }
 
 impl Tie {
-    /// The process goes on without a pause.
+    /// Attaches to the process without stopping it.
     pub(super) fn new(pid: Pid) -> io::Result<Self> {
         let tie = Self { pid, is_releasing: false };
         tie.request(Ptrace::Seize, libc::PTRACE_O_EXITKILL)?;
@@ -56,11 +56,11 @@ impl Tie {
     /// Interrupts the process, because [`Self::pass_on`] can untie it only while it is stopped.
     pub(super) fn release(&mut self) {
         self.is_releasing = true;
-        // If the process has exited, the tie ends with that.
+        // If the process has already exited, the tie ends anyway.
         let _ = self.request(Ptrace::Interrupt, 0);
     }
 
-    /// Lets the process go on if it waits for the keeper, who gets SIGCHLD each time. It never waits itself.
+    /// Resumes the process if it is stopped and waiting for the keeper, which gets SIGCHLD at each stop. Never blocks.
     pub(super) fn pass_on(&self) -> Option<TieEnd> {
         let status = match waitpid(Some(self.pid), WaitOptions::NOHANG) {
             Ok(Some((_, status))) => status,
@@ -68,15 +68,16 @@ impl Tie {
             Err(_) => return Some(TieEnd::Lost),
         };
         let Some(signal) = status.stopping_signal() else { return Some(TieEnd::Exited(exit_status(status))) };
-        // Without an event the process is about to get the signal. With one, the signal tells why it has paused.
+        // Without a ptrace event, this is a signal-delivery stop. With an event, the signal indicates why the process
+        // stopped.
         let is_delivery = status.as_raw() >> 16 == 0;
         let pending = if is_delivery { signal } else { 0 };
-        // Each request fails only if the process has been killed meanwhile, which the next call then sees.
+        // A request fails only if the process was killed in the meantime, which the next call detects.
         if self.is_releasing {
             return self.request(Ptrace::Detach, pending).is_ok().then_some(TieEnd::Released);
         }
-        // The kernel does not let a crash end the first process of a PID namespace while that process is traced. It
-        // would repeat the same fault for ever.
+        // While the first process of a PID namespace is traced, the kernel does not let a crash terminate it. The
+        // process would repeat the same fault forever.
         if FAULTS.contains(&pending) && self.is_crash(pending) {
             return self.request(Ptrace::Detach, pending).is_ok().then_some(TieEnd::Lost);
         }
@@ -84,21 +85,21 @@ impl Tie {
             let _ = kill_process(self.pid, Signal::KILL);
             return None;
         }
-        // A process that a signal has stopped stays so until SIGCONT.
+        // A process in a group stop must stay stopped until it gets SIGCONT.
         let is_stopped = !is_delivery && signal != libc::SIGTRAP;
         let _ = self.request(if is_stopped { Ptrace::Listen } else { Ptrace::Continue }, pending);
         None
     }
 
-    /// Whether the kernel has raised the waiting signal, and the program has no handler for it.
+    /// Returns whether the pending signal came from the kernel and the program has no handler for it.
     fn is_crash(&self, signal: i32) -> bool {
-        // A siginfo_t has 128 bytes, and begins with the signal, an error number and the code.
+        // A siginfo_t is 128 bytes, and starts with si_signo, si_errno and si_code.
         let mut info = [0_i32; 32];
         let pid = c_long::from(self.pid.as_raw_pid());
-        // SAFETY: the kernel writes one siginfo_t to `info`, which is as long and lives through the call.
+        // SAFETY: the kernel writes one siginfo_t to `info`, which has the same size and outlives the call.
         #[allow(unsafe_code, reason = "the crates in use have no safe wrapper of ptrace")]
         let failed = unsafe { libc::syscall(libc::SYS_ptrace, PTRACE_GETSIGINFO, pid, 0_usize, info.as_mut_ptr()) };
-        // Signals that a process has sent have no positive code.
+        // si_code is not positive for signals that a process sent.
         if failed != 0 || info[2] <= 0 {
             return false;
         }

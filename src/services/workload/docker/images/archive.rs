@@ -1,5 +1,5 @@
-//! Reads what `docker save` writes, in one pass. Engines name and compress its files differently, so each is known only
-//! by the digest of its uncompressed content.
+//! Parses the output of `docker save` in a single pass. Engines name and compress the files differently, so each file
+//! is identified by the digest of its uncompressed content.
 
 use std::{
     collections::BTreeMap,
@@ -14,38 +14,39 @@ use serde_json::Value;
 
 use super::manifest::{Blob, Digest, Manifest};
 
-/// What is read, hashed, written or sent at a time.
+/// The chunk size for reading, hashing, writing and sending.
 pub(super) const CHUNK_BYTES: usize = 256 << 10;
 
-/// What an image leaves free on a file system, which may also hold the node's state.
+/// The disk space that an image must leave free, because the file system may also hold the node's state.
 pub(super) const FREE_BYTES_MIN: u64 = 256 << 20;
 
-/// The JSON files of one archive that are held in memory. A configuration takes some tens of KiB.
+/// The limit on the JSON files of one archive that are kept in memory. An image configuration is a few tens of KiB.
 const JSON_BYTES_MAX: usize = 16 << 20;
 
 const GZIP_MAGIC: &[u8] = b"\x1f\x8b";
 const ZSTD_MAGIC: &[u8] = b"\x28\xb5\x2f\xfd";
 
-/// How the containerd image store marks what it has pulled from Docker Hub.
+/// The annotation that the containerd image store puts on images pulled from Docker Hub.
 const FROM_DOCKER_HUB: &str = "containerd.io/distribution.source.docker.io";
 
 #[derive(Debug)]
 pub(super) struct Archive {
     pub(super) manifest: Manifest,
     pub(super) is_from_docker_hub: bool,
-    /// Each file's place in the spool.
+    /// The offset of each file in the spool.
     files: BTreeMap<Digest, (Blob, u64)>,
     spool: Option<File>,
 }
 
 impl Archive {
-    /// Without a spool, it only learns digests and sizes. Nothing if the archive lacks a part of the image.
+    /// Reads an archive, or returns `None` if part of the image is missing. Without a spool, only digests and sizes are
+    /// kept.
     pub(super) fn read(tar: impl Read, spool: Option<File>) -> io::Result<Option<Self>> {
         Self::read_into(tar, Contents { spool, ..Contents::default() })
     }
 
-    /// Learns the manifest alone, and takes the engine's word for the digests of the layers. Hashing them beside the
-    /// engine's export leaves a small host no processor for its workloads. Whoever receives a layer still checks it.
+    /// Reads only the manifest, and trusts the layer digests that the engine reports. Hashing the layers during the
+    /// engine's export would starve the workloads on a small host of CPU. The receiver of a layer still verifies it.
     pub(super) fn survey(tar: impl Read) -> io::Result<Option<Self>> {
         Self::read_into(tar, Contents { trusts_engine: true, ..Contents::default() })
     }
@@ -61,7 +62,7 @@ impl Archive {
         Ok(contents.finish())
     }
 
-    /// The next bytes of a file, from a position within it.
+    /// Reads one chunk of a file, starting at `position`.
     pub(super) fn chunk(&self, digest: Digest, position: u64) -> io::Result<Vec<u8>> {
         let ((blob, start), spool) = self.files.get(&digest).zip(self.spool.as_ref()).ok_or(io::ErrorKind::NotFound)?;
         let mut chunk = vec![0; blob.size.saturating_sub(position).min(CHUNK_BYTES as u64) as usize];
@@ -70,7 +71,7 @@ impl Archive {
     }
 }
 
-/// What has been read so far. The file that says what the others are may come last.
+/// The files that have been read so far. The index that identifies them may be the last file in the archive.
 #[derive(Default)]
 struct Contents {
     files: BTreeMap<Digest, (Blob, u64)>,
@@ -80,7 +81,7 @@ struct Contents {
     spool: Option<File>,
     spooled: u64,
     trusts_engine: bool,
-    /// The sizes of the files that were not hashed, by their paths.
+    /// The sizes of the files that were not hashed, by path.
     unhashed: BTreeMap<String, u64>,
 }
 
@@ -127,7 +128,7 @@ impl Contents {
         self.spooled += chunk.len() as u64;
         let Some(spool) = &mut self.spool else { return Ok(()) };
         let disk = rustix::fs::fstatvfs(&*spool)?;
-        // Some file systems report no size at all.
+        // Some file systems report a size of zero.
         if disk.f_blocks > 0 && disk.f_bavail.saturating_mul(disk.f_frsize) < FREE_BYTES_MIN {
             let spare = FREE_BYTES_MIN >> 20;
             let why = format!("the node's data directory needs room for the image and {spare} MiB more");
@@ -180,7 +181,7 @@ pub(super) mod tests {
         json!({ "rootfs": { "diff_ids": digests } }).to_string().into_bytes()
     }
 
-    /// An archive with this configuration, in which the layers are stored as given.
+    /// Builds an archive with this configuration, and with the layers stored exactly as given.
     pub(in super::super) fn saved(config: &[u8], stored: &[&[u8]]) -> Vec<u8> {
         let names: Vec<String> = (0..stored.len()).map(|index| format!("blobs/{index}")).collect();
         let list = json!([{ "Config": "config", "Layers": names }]).to_string();

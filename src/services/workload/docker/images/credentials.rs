@@ -1,5 +1,5 @@
-//! The credentials for a registry, from where `docker login` has put them. An engine stores none: its client sends them
-//! with each pull.
+//! Reads registry credentials from wherever `docker login` stored them. The engine does not store credentials, so the
+//! client must send them with each pull.
 
 use std::{
     env,
@@ -25,26 +25,27 @@ use super::reference::{DOCKER_HUB, registry_of};
 /// The name under which `docker login` stores the credentials for Docker Hub.
 const DOCKER_HUB_SERVER: &str = "https://index.docker.io/v1/";
 
-/// The longest `config.json`. One with a hundred registries takes some tens of KiB.
+/// The size limit for `config.json`. A file with a hundred registries is a few tens of KiB.
 const CONFIG_BYTES_MAX: u64 = 1 << 20;
 
-/// How long a helper may take. Those of cloud providers fetch a token, and others may wait for a passphrase forever.
+/// The timeout for a credential helper. Cloud providers' helpers fetch a token, and others may wait forever for a
+/// passphrase.
 const HELPER_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// What every helper prints for a registry that it does not know.
+/// The message that every helper prints for an unknown registry.
 const HELPER_HAS_NONE: &str = "credentials not found";
 
-/// Where credentials are looked for. They are read for each pull, so a new login needs no restart.
+/// Where to look for credentials. They are read for each pull, so a new login takes effect without a restart.
 #[derive(Clone, Debug)]
 pub struct Credentials {
     /// The directory of `config.json`.
     pub directory: PathBuf,
-    /// The `PATH` in which the programs `docker-credential-NAME` are found.
+    /// The `PATH` that is searched for `docker-credential-NAME` helpers.
     pub search_path: OsString,
 }
 
 impl Credentials {
-    /// The places that the command `docker` would use in this process's environment.
+    /// Returns the locations that the `docker` command would use in this process's environment.
     pub fn of_this_user() -> Self {
         let usual = Path::new("~/.docker");
         let named = env::var_os("DOCKER_CONFIG").filter(|directory| !directory.is_empty()).map(PathBuf::from);
@@ -58,8 +59,8 @@ impl Credentials {
         self.directory.join("config.json")
     }
 
-    /// The value of `X-Registry-Auth`, if the user has logged in to this registry. An error quotes neither the file nor
-    /// a helper, since both hold passwords.
+    /// Returns the `X-Registry-Auth` header value if the user is logged in to this registry. Errors never quote the
+    /// file or a helper's output, because both contain passwords.
     pub(super) async fn header(&self, registry: &str) -> Result<Option<String>, String> {
         let config = self.read().await?;
         let server = if registry == DOCKER_HUB { DOCKER_HUB_SERVER } else { registry };
@@ -104,7 +105,7 @@ impl Credentials {
                 .kill_on_drop(true)
                 .spawn()?;
             if let Some(mut input) = child.stdin.take() {
-                // A helper may exit without reading. Its status tells whether that is a failure.
+                // A helper may exit without reading its input. Its exit status shows whether it failed.
                 let _ = input.write_all(server.as_bytes()).await;
             }
             let mut answer = Vec::new();
@@ -135,7 +136,7 @@ impl Credentials {
     }
 }
 
-/// The value for a registry in a table whose keys are host names or URLs.
+/// Looks up a registry in a table whose keys are hostnames or URLs.
 fn entry<'a>(table: &'a Value, registry: &str) -> Option<&'a Value> {
     let names_it = |key: &str| {
         let address = key.split_once("://").map_or(key, |(_, rest)| rest);
@@ -144,7 +145,8 @@ fn entry<'a>(table: &'a Value, registry: &str) -> Option<&'a Value> {
     table.get(registry).or_else(|| table.as_object()?.iter().find(|(key, _)| names_it(key)).map(|(_, value)| value))
 }
 
-/// Nothing for the empty entry that `docker login` leaves when a helper has the password.
+/// Parses an `auths` entry. Returns `None` for the empty entry that `docker login` leaves when a helper stores the
+/// password.
 fn stored_login(stored: &Value) -> Result<Option<Value>, &'static str> {
     let text = |key: &str| stored[key].as_str().filter(|value| !value.is_empty());
     let mut login = serde_json::Map::new();

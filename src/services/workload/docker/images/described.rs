@@ -1,7 +1,8 @@
-//! The settings that an image gives its containers, such as its volumes and its user.
+//! Reads the container settings of an image, such as its volumes and its user.
 //!
-//! The containerd store does not fetch a layer that it has unpacked from a blob with another compression. It runs such
-//! an incomplete image, but Docker 28 reports no settings for it. A container that never starts shows them.
+//! The containerd store skips a layer that it has already unpacked from a differently compressed blob. It can run such
+//! an incomplete image, but Docker 28 reports no settings for it. The settings are then read from a probe container
+//! that is never started.
 
 use postroad_actors::ports::engine::{EngineError, EngineErrorKind};
 use serde_json::{Value, json};
@@ -12,13 +13,13 @@ use crate::workload::docker::{
     inspect::text,
 };
 
-/// The name of that container. It is always the same, so that each probe removes what a killed node has left.
+/// The probe container's name. It is fixed, so that each probe removes any container that a killed node left behind.
 const PROBE: &str = "postroad-image-probe";
 
-/// It is held while that container exists.
+/// Held while the probe container exists.
 static PROBE_TURN: Mutex<()> = Mutex::const_new(());
 
-/// What the engine says of an image, with its `Config` in any case. Nothing if the engine lacks the image.
+/// Inspects an image, or returns `None` if the engine does not have it. The result always includes `Config`.
 pub(crate) async fn inspect_image(client: &Client, name: &str) -> Result<Option<Value>, EngineError> {
     let image = match client.get(&format!("/images/{}/json", escaped(name))).await {
         Err(error) if error.kind == EngineErrorKind::Missing => return Ok(None),
@@ -53,7 +54,8 @@ async fn probe(client: &Client, id: &str) -> Result<Value, EngineError> {
     Ok(Value::Object(config))
 }
 
-/// The container's only volumes are those that the engine has just made for its image.
+/// Removes the probe with its volumes. This is safe because they can only be volumes that the engine just created for
+/// the image.
 async fn remove_probe(client: &Client) -> Result<(), EngineError> {
     match client.delete(&format!("/containers/{PROBE}?v=1")).await {
         Err(error) if error.kind != EngineErrorKind::Missing => Err(error),

@@ -1,4 +1,4 @@
-//! Where an arriving image goes: the kind of the engine's store, and the disk on which that lies.
+//! Identifies the kind of image store that an incoming image goes into, and checks its disk space.
 
 use std::{
     fs,
@@ -15,10 +15,10 @@ use crate::workload::docker::{
     inspect::{items, text},
 };
 
-/// Where containerd keeps its files unless it is configured otherwise.
+/// containerd's default root directory.
 const CONTAINERD_DIRECTORY: &str = "/var/lib/containerd";
 
-/// A file in that directory which containerd always has open.
+/// A file in that directory that containerd always has open.
 const CONTAINERD_DATABASE: &str = "io.containerd.metadata.v1.bolt/meta.db";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -44,7 +44,7 @@ impl Destination {
         if !items(&about["DriverStatus"]).iter().any(is_snapshotter) {
             return Ok(Self { kind: StoreKind::Classic, directory: own_directory });
         }
-        // Docker names the socket of its containerd from version 27 on.
+        // Docker reports its containerd socket since version 27.
         let directory = match containerd_directory(text(&about["Containerd"]["Address"])).await {
             Some(directory) => directory,
             None if Path::new(CONTAINERD_DIRECTORY).exists() => PathBuf::from(CONTAINERD_DIRECTORY),
@@ -53,12 +53,12 @@ impl Destination {
         Ok(Self { kind: StoreKind::Containerd, directory })
     }
 
-    /// Fails if so many more bytes would nearly fill the disk. A disk that the node cannot measure passes.
+    /// Fails if writing `bytes` would nearly fill the disk. Succeeds if the node cannot measure the disk.
     pub(super) fn check_room(&self, bytes: u64) -> Result<(), EngineError> {
         let Ok(disk) = rustix::fs::statvfs(self.directory.as_path()) else { return Ok(()) };
         let free = disk.f_bavail.saturating_mul(disk.f_frsize);
         let needed = bytes.saturating_add(FREE_BYTES_MIN);
-        // Some file systems report no size at all.
+        // Some file systems report a size of zero.
         if disk.f_blocks == 0 || free >= needed {
             return Ok(());
         }
@@ -71,8 +71,8 @@ impl Destination {
     }
 }
 
-/// The directory of the containerd that listens on this socket. No call reports it, and a flag or any of several files
-/// may set it, so it is taken from the open files of the process.
+/// Finds the root directory of the containerd that listens on this socket. No API reports it, and it can be set by a
+/// flag or by several files, so it is inferred from the process's open files.
 async fn containerd_directory(socket: &str) -> Option<PathBuf> {
     if socket.is_empty() {
         return None;

@@ -1,4 +1,4 @@
-//! The archive from which an engine loads an image. It leaves out what the engine's store can do without.
+//! Builds the archive from which the engine loads an image, omitting the layers that the engine's store does not need.
 
 use std::collections::BTreeSet;
 
@@ -14,29 +14,30 @@ use super::{
     reference::{OWN_REGISTRY, Reference},
 };
 
-/// An archive consists of blocks of this size.
+/// The tar block size.
 const BLOCK_BYTES: usize = 512;
 
 pub(super) struct Load<'a> {
     kind: StoreKind,
     manifest: &'a Manifest,
-    /// It is in the name of every blob's file. containerd knows blobs by their content, but it continues an unfinished
-    /// file of the same name, which may begin with the wrong bytes of a transfer that has failed.
+    /// A random prefix for each blob's file name. containerd addresses blobs by content, but it resumes an unfinished
+    /// file with the same name, which may contain bad data from a failed transfer.
     random: String,
-    /// The blobs that go into the archive, each once.
+    /// The blobs to include in the archive, without duplicates.
     pub(super) blobs: Vec<Blob>,
-    /// The bytes of those blobs and of the layers that the engine has to unpack.
+    /// The disk space needed for those blobs and for the layers that the engine has to unpack.
     pub(super) room: u64,
 }
 
 impl<'a> Load<'a> {
-    /// The engine has unpacked the image's lowest `unpacked` layers already, and has the blobs in `stored`.
+    /// Plans an archive for an engine that has already unpacked the image's first `unpacked` layers, and has the blobs
+    /// in `stored`.
     pub(super) fn plan(kind: StoreKind, manifest: &'a Manifest, unpacked: usize, stored: &BTreeSet<Digest>) -> Self {
         let new_layers = manifest.layers.get(unpacked..).unwrap_or_default();
         let layers: Vec<Blob> = match kind {
-            // This store opens no file for a layer that it has on the same layers below.
+            // This store does not open a layer's file if it already has that layer on top of the same parent layers.
             StoreKind::Classic => new_layers.to_vec(),
-            // This store can run a layer that it has unpacked, but exports it only if it has this very blob.
+            // This store can run any layer that it has unpacked, but can export it only if it has this exact blob.
             StoreKind::Containerd => {
                 manifest.layers.iter().filter(|layer| !stored.contains(&layer.digest)).copied().collect()
             }
@@ -54,23 +55,24 @@ impl<'a> Load<'a> {
         Self { kind, manifest, random: HEXLOWER.encode(&random), blobs, room }
     }
 
-    /// The name that the image has until the node has accepted it. No pinned image has a name with two slashes.
+    /// Returns the image's temporary name, used until the node accepts it. No pinned image's name contains two slashes.
     pub(super) fn name(&self) -> Reference {
         let name = format!("{OWN_REGISTRY}/arriving/image:{}", self.random);
         Reference::parse(&name).expect("hexadecimal digits make a valid tag")
     }
 
-    /// What comes before the bytes of a blob. [`padding`] comes after them.
+    /// Returns the tar header that precedes a blob. The blob must be followed by [`padding`].
     pub(super) fn header(&self, blob: Blob) -> Vec<u8> {
         file_header(&self.path(blob.digest), blob.size)
     }
 
-    /// What follows the last blob. It describes the image, so an archive that breaks off earlier leaves none.
+    /// Returns the end of the archive. The image's description comes last, so a truncated archive creates no image.
     pub(super) fn ending(&self) -> Vec<u8> {
         let name = self.name().to_string();
         let mut bytes = Vec::new();
         if self.kind == StoreKind::Containerd {
-            // In Docker's format this store would write a manifest of its own, and so choose the blobs.
+            // Use the OCI layout. With Docker's format, this store would generate its own manifest and choose the blobs
+            // itself.
             let manifest = self.manifest.encode();
             let digest = self.manifest.digest();
             let descriptor = json!({
@@ -98,7 +100,7 @@ impl<'a> Load<'a> {
     }
 }
 
-/// The zeros that fill the last block of a file.
+/// Returns the zeros that pad a file to a full block.
 pub(super) fn padding(size: u64) -> Vec<u8> {
     let used = (size % BLOCK_BYTES as u64) as usize;
     vec![0; (BLOCK_BYTES - used) % BLOCK_BYTES]

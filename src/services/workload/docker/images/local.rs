@@ -1,5 +1,5 @@
-//! The engine of the machine on which a command runs. It is reached through the `docker` command, so that its contexts and
-//! variables mean what they mean to a build.
+//! Builds and exports images on the machine where the CLI runs. The engine is accessed through the `docker` command, so
+//! that Docker contexts and environment variables apply just as they do to a build.
 
 use std::{
     env,
@@ -27,14 +27,14 @@ use super::{
 };
 use crate::workload::docker::inspect::{items, text};
 
-/// Both `docker build` and the Compose tool build for the platform that this names.
+/// The variable that selects the target platform for both `docker build` and the Compose tool.
 const PLATFORM_VARIABLE: &str = "DOCKER_DEFAULT_PLATFORM";
 
-/// An image that was taken out of the engine.
+/// An image that was exported from the engine.
 #[derive(Debug)]
 pub struct Exported {
     pub image: PinnedImage,
-    /// Whether its registry seems to have it.
+    /// Whether the image appears to be available from its registry.
     pub is_from_registry: bool,
     archive: Arc<Archive>,
 }
@@ -45,7 +45,7 @@ fn docker(words: &[&str]) -> Command {
     command
 }
 
-/// The output of a call, or else its error.
+/// Runs `docker`, and returns its output or its error message.
 fn ask(words: &[&str]) -> Result<String, String> {
     let output = docker(words).output().map_err(|error| format!("could not run docker: {error}"))?;
     if output.status.success() {
@@ -54,8 +54,7 @@ fn ask(words: &[&str]) -> Result<String, String> {
     Err(cleaned(String::from_utf8_lossy(&output.stderr).trim(), REASON_CHARS_MAX))
 }
 
-/// # Errors
-/// When this machine has no engine that answers.
+/// # Errors Fails if this machine has no responding engine.
 pub fn require_engine() -> Result<(), Failure> {
     ask(&["version"]).map(drop).map_err(|why| {
         failed(&format!("--push and --build need Docker on this machine: {why}")).hint(
@@ -65,17 +64,17 @@ pub fn require_engine() -> Result<(), Failure> {
     })
 }
 
-/// The platform that this machine's engine builds for by itself, such as `linux/amd64`.
+/// Returns the native platform of this machine's engine, such as `linux/amd64`.
 pub fn platform() -> Option<String> {
     ask(&["version", "--format", "{{.Server.Os}}/{{.Server.Arch}}"]).ok()
 }
 
-/// Whether the engine has this volume. A machine without an engine has none.
+/// Returns whether the engine has this volume, or `false` if there is no engine.
 pub fn has_volume(name: &str) -> bool {
     ask(&["volume", "inspect", "--", name]).is_ok()
 }
 
-/// A running container that mounts this path.
+/// Returns the name of a running container that mounts this path.
 pub fn user_of(path: &str) -> Option<String> {
     let names = ask(&["ps", "--format", "{{.Names}}", &format!("--filter=volume={path}")]).ok()?;
     names.lines().next().map(str::to_owned)
@@ -83,19 +82,18 @@ pub fn user_of(path: &str) -> Option<String> {
 
 /// Builds an image from the Dockerfile in a directory.
 ///
-/// # Errors
-/// As [`run_build`].
+/// # Errors See [`run_build`].
 pub fn build(reference: &str, directory: &Path, platform: Option<&str>) -> Result<(), Failure> {
     let mut command = docker(&["build", &format!("--tag={reference}")]);
     command.arg(Path::new(".").join(directory));
     run_build(command, platform)
 }
 
-/// Runs a build for as long as it takes, since its operator watches it. Standard output belongs to the command's result.
-/// `platform` is that of the hosts, if the engine has another.
+/// Runs a build without a timeout, because the operator is watching it. The build's output goes to standard error,
+/// because standard output is reserved for the command's result. `platform` is the hosts' platform, if it differs from
+/// the engine's.
 ///
-/// # Errors
-/// When it cannot be started, or fails.
+/// # Errors Fails if the build cannot be started or does not succeed.
 pub(crate) fn run_build(mut command: Command, platform: Option<&str>) -> Result<(), Failure> {
     let mut hint = "No workload has changed. The build's output above says what is wrong".to_owned();
     if let Some(platform) = platform
@@ -116,10 +114,10 @@ pub(crate) fn run_build(mut command: Command, platform: Option<&str>) -> Result<
     Err(Failure::failed("BUILD_FAILED", why).hint(hint))
 }
 
-/// The engine's image of this name, if it has one. Of an image for several platforms, one of `platforms` is taken.
+/// Exports the image with this name, or returns `None` if the engine does not have it. For a multi-platform image, one
+/// of `platforms` is selected.
 ///
-/// # Errors
-/// When the name is malformed, or the engine cannot export the image.
+/// # Errors Fails if the name is malformed or the engine cannot export the image.
 pub fn export(reference: &str, platforms: &[&str]) -> Result<Option<Exported>, Failure> {
     let name = engine_name(reference).map_err(|error| Failure::usage(error.message))?;
     let about: Value = match ask(&["image", "inspect", &name]) {
@@ -139,7 +137,7 @@ pub fn export(reference: &str, platforms: &[&str]) -> Result<Option<Exported>, F
         let why = if error.kind() == io::ErrorKind::StorageFull { error.kind().into() } else { error };
         failed(&format!("could not export {name} on this machine: {why}")).hint(hint)
     })?;
-    // Only the containerd store has several platforms under one name, and knows this option.
+    // Only the containerd store keeps multiple platforms under one name, and supports this option.
     if let Some(wanted) = platforms.first()
         && !platforms.contains(&platform.as_str())
         && let Ok(other) = save(&[&format!("--platform={wanted}"), id])
@@ -156,13 +154,13 @@ pub fn export(reference: &str, platforms: &[&str]) -> Result<Option<Exported>, F
     Ok(Some(Exported { image, is_from_registry: upstream.is_some(), archive: Arc::new(archive) }))
 }
 
-/// An image, and its platform.
+/// Runs `docker image save`, and returns the archive and the image's platform.
 fn save(words: &[&str]) -> io::Result<(Archive, String)> {
     let spool = spool()?;
     let mut child = docker(&["image", "save"]).args(words).stdout(Stdio::piped()).stderr(Stdio::null()).spawn()?;
     let tar = child.stdout.take().map(|tar| BufReader::with_capacity(CHUNK_BYTES, tar));
     let read = tar.map(|tar| Archive::read(tar, Some(spool))).transpose();
-    // Its status says nothing, as the reader leaves the padding at the end unread. The digests show what has arrived.
+    // Ignore the exit status, because the reader leaves the trailing padding unread. The digests verify the content.
     child.wait()?;
     let archive = read?.flatten().ok_or_else(|| io::Error::other("the engine exports only a part of it"))?;
     let blob = archive.manifest.config;
@@ -174,12 +172,12 @@ fn save(words: &[&str]) -> io::Result<(Archive, String)> {
     Ok((archive, format!("{}/{}", text(&config["os"]), text(&config["architecture"]))))
 }
 
-/// Not `/tmp`, which is often in memory.
+/// Returns the directory for spool files. The default avoids `/tmp`, which is often in memory.
 fn spool_directory() -> PathBuf {
     env::var_os("TMPDIR").filter(|directory| !directory.is_empty()).map_or_else(|| "/var/tmp".into(), PathBuf::from)
 }
 
-/// A file without a name.
+/// Creates an unlinked temporary file.
 fn spool() -> io::Result<File> {
     let mut random = [0; 8];
     SystemEntropy.fill(&mut random);
@@ -190,11 +188,10 @@ fn spool() -> io::Result<File> {
 }
 
 impl Exported {
-    /// Gives a host the layers that it asks for, and says whether it can give the image to other hosts. `sent` gets the
-    /// bytes of each part.
+    /// Sends a host the layers that it requests, and returns whether that host can serve the image to other hosts.
+    /// `sent` is called with the size of each chunk.
     ///
-    /// # Errors
-    /// When the host refuses the image, or the connection breaks.
+    /// # Errors Fails if the host rejects the image or the connection breaks.
     pub async fn send(&self, host: impl AsyncRead + AsyncWrite, sent: &mut dyn FnMut(u64)) -> Result<bool, Failure> {
         push::send(&self.archive, host, sent).await
     }

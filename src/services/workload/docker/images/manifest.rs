@@ -1,5 +1,5 @@
-//! The manifest by whose digest an image is pinned. It names the image's configuration and its uncompressed layers, so
-//! it is the same on every engine and in both of Docker's image stores, which an image's id is not.
+//! The generated manifest whose digest pins an image. It lists the image's configuration and its uncompressed layers.
+//! Unlike an image ID, it is therefore the same on every engine and in both of Docker's image stores.
 
 use std::fmt;
 
@@ -14,14 +14,14 @@ struct MediaTypes {
     layer: &'static str,
 }
 
-/// Podman ignores an image's health check unless the manifest has these.
+/// Podman ignores an image's health check unless the manifest uses Docker's media types.
 const DOCKER: MediaTypes = MediaTypes {
     manifest: "application/vnd.docker.distribution.manifest.v2+json",
     config: "application/vnd.docker.container.image.v1+json",
     layer: "application/vnd.docker.image.rootfs.diff.tar",
 };
 
-/// Only these go together with [`ZSTD_LAYER`].
+/// [`ZSTD_LAYER`] is only valid with the OCI media types.
 const OCI: MediaTypes = MediaTypes {
     manifest: "application/vnd.oci.image.manifest.v1+json",
     config: "application/vnd.oci.image.config.v1+json",
@@ -30,10 +30,10 @@ const OCI: MediaTypes = MediaTypes {
 
 const ZSTD_LAYER: &str = "application/vnd.oci.image.layer.v1.tar+zstd";
 
-/// The longest manifest. Engines allow about 125 layers, and each takes 170 bytes.
+/// The size limit for a manifest. Engines allow about 125 layers, and each takes 170 bytes.
 pub(super) const MANIFEST_BYTES_MAX: u64 = 128 << 10;
 
-/// A SHA-256, written as `sha256:HEX`.
+/// A SHA-256 digest, formatted as `sha256:HEX`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(into = "String", try_from = "String")]
 pub(super) struct Digest(pub(super) [u8; 32]);
@@ -77,7 +77,7 @@ impl TryFrom<String> for Digest {
 pub(super) struct Blob {
     pub(super) digest: Digest,
     pub(super) size: u64,
-    /// This program cannot unpack zstd, so such a layer travels as the engine has stored it.
+    /// Postroad cannot decompress zstd, so such a layer is transferred as the engine stored it.
     pub(super) is_zstd: bool,
 }
 
@@ -106,8 +106,8 @@ struct Descriptor<'a> {
 }
 
 impl Manifest {
-    /// Accepts only what [`Self::encode`] writes. Other fields, such as a layer's `urls`, would let the host that has
-    /// pinned the image send this host's engine to any address.
+    /// Decodes a manifest, accepting only what [`Self::encode`] produces. Other fields, such as a layer's `urls`, would
+    /// let the host that pinned the image make this host's engine contact any address.
     pub(super) fn decode(bytes: &[u8]) -> Option<Self> {
         let document: Document<'_> = serde_json::from_slice(bytes).ok()?;
         let blob = |part: &Descriptor<'_>| Blob {
@@ -140,7 +140,7 @@ impl Manifest {
         self.media_types().manifest
     }
 
-    /// The bytes of the configuration and all layers.
+    /// Returns the total size of the configuration and all layers.
     pub(super) fn size(&self) -> u64 {
         self.layers.iter().fold(self.config.size, |sum, layer| sum.saturating_add(layer.size))
     }
@@ -166,7 +166,7 @@ pub(super) mod tests {
         Blob { digest: Digest::of(content), size: content.len() as u64, is_zstd: false }
     }
 
-    /// Clusters store the digest of these bytes, so no release may write others.
+    /// Clusters store the digest of these bytes, so no release may change them.
     #[test]
     fn the_bytes_of_a_manifest_never_change() {
         let (config, layer) = (blob(b"{}"), blob(b"layer"));

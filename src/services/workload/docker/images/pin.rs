@@ -1,4 +1,4 @@
-//! Turns an image's name into a digest that means the same on every host (AV-5).
+//! Pins an image: resolves its name to a digest that identifies the same content on every host (AV-5).
 
 use std::time::SystemTime;
 
@@ -14,32 +14,32 @@ use super::{
     tags::Arrival,
 };
 
-/// What an error shows of a malformed name.
+/// How much of a malformed name an error shows.
 const SHOWN_CHARS_MAX: usize = 100;
 
 impl Images {
-    /// If the engine has an image of this name, a text that is equal on hosts that have the same one. It pulls nothing.
+    /// Returns a fingerprint of the local image with this name, if there is one. The fingerprint is equal on all hosts
+    /// that have the same image. Nothing is pulled.
     ///
-    /// # Errors
-    /// When the name is malformed, or the engine is away.
+    /// # Errors Fails if the name is malformed or the engine is unreachable.
     pub async fn find(&self, reference: &str) -> Result<Option<String>, EngineError> {
         Ok(self.0.store.find(&engine_name(reference)?).await?.map(|image| image.fingerprint))
     }
 
-    /// Pins the engine's image with this id, or else the one of this name, or else the one that its registry has.
+    /// Pins the local image with this ID. Without an ID, pins the local image with this name, and pulls it if it is
+    /// missing.
     ///
-    /// # Errors
-    /// When there is no such image, or the engine is away.
+    /// # Errors Fails if there is no such image or the engine is unreachable.
     pub async fn pin(&self, reference: &str, id: Option<&str>) -> Result<PinnedImage, EngineError> {
         let images = self.clone();
         let reference = reference.to_owned();
         let id = id.map(str::to_owned);
-        // A pin that ended with its caller would leave a pulled image that no record knows.
+        // Spawn a task, because a pin that is canceled along with its caller would leave an untracked image.
         let pinning = tokio::spawn(async move { images.pin_now(&reference, id.as_deref()).await });
         pinning.await.unwrap_or_else(|lost| Err(EngineError::unavailable(format!("the pin has stopped: {lost}"))))
     }
 
-    /// Moves a name to the image that its registry has now, as `docker pull` does.
+    /// Updates a name to the registry's current image, like `docker pull`.
     pub(crate) async fn refresh(&self, reference: &str) -> Result<(), EngineError> {
         let name = engine_name(reference)?;
         let Some(parsed) = Reference::parse(reference).filter(|parsed| parsed.registry != OWN_REGISTRY) else {
@@ -72,7 +72,7 @@ impl Images {
         };
         let image = &arrival.image;
         let content = self.content(&arrival.image).await;
-        // Only a pull leaves an image that the engine cannot export.
+        // Only a pull can produce an image that the engine cannot export.
         let is_incomplete = content.as_ref().is_err_and(|error| !error.is_transient());
         let is_from_docker_hub = content.as_ref().is_ok_and(|content| content.is_from_docker_hub);
         let was_pulled = arrival.came_as.is_some() || is_incomplete || is_from_docker_hub;
@@ -97,7 +97,7 @@ impl Images {
         Ok(pinned)
     }
 
-    /// The digest of an upstream, if its registry has it now.
+    /// Returns the upstream's digest if its registry currently has it.
     async fn confirmed(&self, upstream: Option<&str>) -> Option<Digest> {
         let upstream = Reference::parse(upstream?)?;
         let asked = self.platforms(&upstream).await;
@@ -116,7 +116,7 @@ impl Images {
     }
 }
 
-/// What the engine is asked for.
+/// Validates a reference, and returns the name to pass to the engine.
 pub(super) fn engine_name(reference: &str) -> Result<String, EngineError> {
     let name = Reference::parse(reference).map(|parsed| parsed.to_string());
     name.or_else(|| is_id(reference).then(|| reference.to_owned())).ok_or_else(|| {
@@ -128,13 +128,13 @@ pub(super) fn engine_name(reference: &str) -> Result<String, EngineError> {
     })
 }
 
-/// The name by digest under which the image's registry has it.
+/// Returns the `NAME@DIGEST` under which the image's registry has it.
 pub(super) fn upstream(name: &Reference, image: &LocalImage, was_pulled: bool, is_podman: bool) -> Option<String> {
     let in_repository = |known: &&Reference| known.repository() == name.repository();
     let digests: Vec<_> = image.digests.iter().filter(in_repository).filter_map(|known| known.digest).collect();
     let digest = name.digest.filter(|named| digests.contains(named)).or(digests.first().copied())?;
-    // Podman and the containerd store give a digest to an image that was built here too. Asking Docker Hub for such an
-    // image would only tell it the name. In the containerd store that digest is the image's id.
+    // Podman and the containerd store also assign a digest to a locally built image. Asking Docker Hub for such an
+    // image would only leak its name. In the containerd store, that digest equals the image's ID.
     let may_be_built_here = !was_pulled && name.digest.is_none() && (is_podman || image.id == digest.to_string());
     let is_nowhere =
         name.registry == OWN_REGISTRY || may_be_built_here && [DOCKER_HUB, "localhost"].contains(&&*name.registry);

@@ -1,8 +1,8 @@
-//! An image on its way from a command to a host. The two speak the `transfer` of hosts, inside the frames of a command:
-//! so the bytes can be deflated for a slow line, and the host can say how the push has ended.
+//! Pushes an image from the CLI to a host. It uses the host-to-host `transfer` protocol, wrapped in command frames so
+//! that the data can be compressed for slow connections and the host can report the outcome.
 //!
-//! The host trusts nothing. It reads no archive and no name of the command's, checks each blob against its digest, and
-//! tags the image with the digest of its content.
+//! The host does not trust the sender. It accepts no archive or name from the CLI, verifies each blob against its
+//! digest, and tags the image with the digest of its content.
 
 use std::{
     future::pending,
@@ -28,8 +28,8 @@ use super::{
     transfer::Sender,
 };
 
-/// The exit statuses of a push. With `WHOLE` the host can give the image to other hosts, and with `ONLY_RUNS` it can
-/// only run it.
+/// The exit statuses of a push. `WHOLE` means that the host can serve the image to other hosts, and `ONLY_RUNS` means
+/// that it can only run the image.
 const WHOLE: i32 = 0;
 const ONLY_RUNS: i32 = 1;
 
@@ -38,14 +38,14 @@ pub(super) fn failed(message: &str) -> Failure {
 }
 
 impl Images {
-    /// Takes an image from a command, and tells the command how that has ended.
+    /// Receives an image from the CLI, and reports the outcome to it.
     pub(crate) async fn accept(&self, client: Box<dyn PeerStream>, image: &PinnedImage) {
         let (mut from_client, mut to_client) = split(client);
         let (inner, outer) = duplex(CHUNK_BYTES);
         let (mut requests, mut answers) = split(outer);
         let mut stopped = None;
-        // A load that was dropped could leave an image that no record knows. So the load is never cancelled: its input
-        // is closed, and it then ends by itself.
+        // Dropping a load could leave an untracked image, so the load is never canceled. Instead, its input is closed
+        // and it finishes on its own.
         let up = async {
             stopped = Some(pass_input(&mut from_client, &mut answers).await);
             let _ = answers.shutdown().await;
@@ -76,7 +76,7 @@ impl Images {
                 Frame::Failed(failed(&why).hint(hint))
             }
         };
-        // A client that has left needs no answer.
+        // Ignore errors, because a client that has disconnected needs no reply.
         let _ = last.write(&mut to_client).await;
     }
 
@@ -101,8 +101,9 @@ impl Images {
         Ok(if content.is_some() { WHOLE } else { ONLY_RUNS })
     }
 
-    /// An engine reads no layer that it has already, whichever the manifest names. What was claimed of such
-    /// an image must not enter the records, from which other workloads get the digests of their images.
+    /// Verifies the image's actual content. The engine skips layers that it already has, regardless of what the
+    /// manifest lists. An unverified claim must not get into the records, from which other workloads get their image
+    /// digests.
     async fn checked_content(&self, image: &LocalImage, claimed: Digest) -> Result<Content, EngineError> {
         let content = self.content(image).await?;
         if content.digest != claimed {
@@ -112,7 +113,7 @@ impl Images {
     }
 }
 
-/// Returns why it has ended.
+/// Decompresses and forwards the client's input, and returns the error that ended the stream.
 async fn pass_input(client: &mut (impl AsyncRead + Unpin), answers: &mut (impl AsyncWrite + Unpin)) -> io::Error {
     loop {
         let passed = async {
@@ -143,8 +144,8 @@ fn inflate(packed: &[u8]) -> io::Result<Vec<u8>> {
     Ok(bytes)
 }
 
-/// Answers a host's requests for an image, and says whether that host can give it to others. `sent` gets the bytes of each
-/// frame.
+/// Serves a host's requests for an image, and returns whether that host can serve the image to others. `sent` is called
+/// with the size of each frame.
 pub(super) async fn send(
     archive: &Arc<Archive>,
     host: impl AsyncRead + AsyncWrite,
@@ -168,7 +169,7 @@ pub(super) async fn send(
                 break;
             }
         }
-        // A host that takes no more may still say why.
+        // A host that stopped reading may still send the reason.
         pending().await
     };
     let down = async {

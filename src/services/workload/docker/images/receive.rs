@@ -1,5 +1,5 @@
-//! Gets an image from another host or a command. The engine loads an archive, whose blobs come over the stream
-//! unless another image of this host has them.
+//! Receives an image from another host or from the CLI, and streams it into the engine as an archive. Blobs come from
+//! the sender unless another image on this host already has them.
 
 use std::{future::pending, io, sync::Arc, time::Duration};
 
@@ -24,24 +24,24 @@ use super::{
     transfer::Receiver,
 };
 
-/// The smallest layer for which another image of this host is spooled. A smaller one arrives sooner from the sender.
+/// The smallest layer that is worth spooling a local image for. A smaller layer is faster to get from the sender.
 const LENT_BYTES_MIN: u64 = 1 << 20;
 
 /// How long the engine may leave a chunk of the archive unread.
 const ENGINE_PAUSE_MAX: Duration = Duration::from_mins(2);
 
-/// What even a busy host with a slow disk unpacks. Engines report no progress of that.
+/// A conservative unpacking rate for a busy host with a slow disk. Engines report no progress while they unpack.
 const UNPACKED_BYTES_PER_SECOND: u64 = 2 << 20;
 
-/// The refusal of the one supported engine that lacks zstd, and its remedy.
+/// The error and the remedy for the only supported engine that cannot unpack zstd.
 pub(super) const NO_ZSTD: &str = "its layers are packed with zstd, which Docker 20.10 cannot unpack";
 pub(super) const NO_ZSTD_REMEDY: &str = "Upgrade Docker on that host, or build the image with compression=gzip";
 
 pub(super) struct Received {
     pub(super) arrival: Arrival,
-    /// The bytes of blobs that the other side has sent.
+    /// The number of blob bytes that the sender transferred.
     pub(super) bytes: u64,
-    /// Whether the engine exports the blobs that it has got. Only the containerd store keeps those that are packed.
+    /// Whether the engine can export the blobs that it received. Only the containerd store keeps compressed blobs.
     pub(super) is_exportable: bool,
 }
 
@@ -60,8 +60,8 @@ pub(super) async fn receive(
         return Err(EngineError::refused(NO_ZSTD));
     }
     let is_containerd = destination.kind == StoreKind::Containerd;
-    // The other stores know an image by its configuration. The caller can check that its layers are the named ones only
-    // if none of those is packed.
+    // The other stores identify an image by its configuration digest. Reuse such an image only if no layer is
+    // compressed, because the caller could not otherwise verify its layers.
     let present =
         if is_containerd || has_zstd { None } else { store.find(&manifest.config.digest.to_string()).await? };
     let arrival = if let Some(image) = present {
@@ -120,14 +120,14 @@ struct Feed<'a> {
     receiver: &'a mut Receiver,
     spools: &'a Spools,
     destination: &'a Destination,
-    /// This host's images that have some of the layers, and are not spooled yet.
+    /// Local images that have some of the layers and have not been spooled yet.
     holders: Vec<LocalImage>,
     lent: Vec<Arc<Archive>>,
     engine: mpsc::Sender<Bytes>,
 }
 
 impl Feed<'_> {
-    /// It consumes the feed, because the engine's input ends only when the channel is dropped.
+    /// Writes the archive. This consumes the feed, because the engine sees EOF only when the channel is dropped.
     async fn write(mut self, load: &Load<'_>) -> Result<(), EngineError> {
         for blob in load.blobs.iter().copied() {
             let lender = self.lender(blob).await;
@@ -150,7 +150,7 @@ impl Feed<'_> {
         pass(&self.engine, load.ending().into()).await
     }
 
-    /// A spool of this host that has the layer.
+    /// Returns a spooled local image that contains the layer.
     async fn lender(&mut self, blob: Blob) -> Option<Arc<Archive>> {
         let has_blob = |archive: &Arc<Archive>| archive.manifest.blob(blob.digest) == Some(blob);
         if blob.size >= LENT_BYTES_MIN
@@ -167,11 +167,11 @@ impl Feed<'_> {
     }
 }
 
-/// Hands the next bytes of the archive to the engine.
+/// Sends the next chunk of the archive to the engine.
 async fn pass(engine: &mpsc::Sender<Bytes>, bytes: Bytes) -> Result<(), EngineError> {
     let sent = timeout(ENGINE_PAUSE_MAX, engine.send(bytes)).await.map_err(|_| stalled(ENGINE_PAUSE_MAX))?;
     if sent.is_err() {
-        // The engine has stopped reading. Its answer, which says why, ends the load.
+        // The engine stopped reading. Wait for its response, which contains the reason and ends the load.
         pending::<()>().await;
     }
     Ok(())

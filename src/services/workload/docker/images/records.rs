@@ -1,4 +1,4 @@
-//! The tags that this node has given to images. It removes no others.
+//! Records the tags that this node has put on images. The node never removes any other tag.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -13,22 +13,22 @@ use tokio::task::spawn_blocking;
 
 use super::manifest::Digest;
 
-/// How long a pinned image is kept although no workload names it. The command that has pinned it may still be pinning
-/// others, or waiting for its operator's answer.
+/// How long to keep a pinned image that no workload references yet. The command that pinned it may still be pinning
+/// other images, or waiting for the operator's confirmation.
 const UNCLAIMED_TIME: Duration = Duration::from_hours(1);
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Record {
-    /// The engine's id of the image.
+    /// The image's ID in the engine.
     pub(super) id: String,
-    /// Whether the engine lacked the image until this node fetched it. Any other image outlives its tag.
+    /// Whether this node brought the image into the engine. If not, the image is kept when its tag is removed.
     pub(super) is_ours: bool,
-    /// Known once the image was pinned or received here, so that a further pin need not read it.
+    /// Cached when the image is pinned or received here, so that pinning it again does not have to read it.
     pub(super) content: Option<Content>,
-    /// The layers that this node has loaded into the containerd store with the image. No call reports a store's blobs.
+    /// The layers that this node loaded into the containerd store with the image. No API lists a store's blobs.
     #[serde(default)]
     pub(super) blobs: Vec<Digest>,
-    /// When it was pinned here, until a clean-up has found that a workload names it.
+    /// When the image was pinned here. This is cleared once a cleanup sees that a workload references the image.
     pub(super) unclaimed_since: Option<SystemTime>,
 }
 
@@ -43,12 +43,12 @@ pub(super) struct Content {
 pub(super) struct Records {
     file: PathBuf,
     pub(super) by_tag: BTreeMap<String, Record>,
-    /// What the file holds.
+    /// The current content of the file.
     stored: BTreeMap<String, Record>,
 }
 
 impl Records {
-    /// Without its records a node only cleans up less, so a damaged file stops nothing.
+    /// Loads the records. A corrupt file is not fatal, because without records the node merely cleans up less.
     pub(super) fn open(file: PathBuf) -> Self {
         let read = fs::read(&file).and_then(|bytes| serde_json::from_slice(&bytes).map_err(io::Error::from));
         let by_tag: BTreeMap<String, Record> = read.unwrap_or_else(|error| {
@@ -61,7 +61,7 @@ impl Records {
         Self { file, stored: by_tag.clone(), by_tag }
     }
 
-    /// Notes which tags workloads name, and returns those that are to go.
+    /// Marks the tags that workloads reference, and returns the tags that should be removed.
     pub(super) fn unused(&mut self, named: &BTreeSet<String>, now: SystemTime) -> Vec<(String, Record)> {
         let mut unused = Vec::new();
         for (tag, record) in &mut self.by_tag {
@@ -76,7 +76,7 @@ impl Records {
         unused
     }
 
-    /// Writes the file if anything has changed. After a failure, the next call tries again.
+    /// Writes the file if anything has changed. If the write fails, the next call retries.
     pub(super) async fn store(&mut self) {
         if self.by_tag == self.stored {
             return;

@@ -1,13 +1,13 @@
-//! The names of images, as Docker reads them: `[REGISTRY/]PATH[:TAG][@DIGEST]`.
+//! Parses image references in Docker's syntax: `[REGISTRY/]PATH[:TAG][@DIGEST]`.
 
 use std::fmt;
 
 use super::manifest::Digest;
 
-/// The registry of a name that has none.
+/// The default registry.
 pub(super) const DOCKER_HUB: &str = "docker.io";
 
-/// The registry in this node's tags. No name below `.invalid` resolves, so nothing can be pulled from it.
+/// The registry name in this node's tags. Names under `.invalid` never resolve, so nothing can be pulled from it.
 pub(super) const OWN_REGISTRY: &str = "postroad.invalid";
 
 /// The longest name that Docker accepts, without its tag and digest.
@@ -17,18 +17,18 @@ const TAG_BYTES_MAX: usize = 128;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Reference {
-    /// As it was written, without tag and digest.
+    /// The name as it was written, without the tag and digest.
     pub(super) name: String,
     pub(super) registry: String,
-    /// Within the registry.
+    /// The repository path within the registry.
     path: String,
     tag: String,
-    /// It overrides the tag.
+    /// Takes precedence over the tag.
     pub(super) digest: Option<Digest>,
 }
 
 impl Reference {
-    /// Nothing for a malformed name, and for an image's id.
+    /// Parses a reference. Returns `None` for a malformed name or an image ID.
     pub(super) fn parse(text: &str) -> Option<Self> {
         let (tagged, digest) = match text.split_once('@') {
             Some((tagged, digest)) => (tagged, Some(Digest::parse(digest)?)),
@@ -50,36 +50,36 @@ impl Reference {
         })
     }
 
-    /// The digest, or else the tag.
+    /// Returns the digest if there is one, and otherwise the tag.
     pub(super) fn version(&self) -> String {
         self.digest.map_or_else(|| self.tag.clone(), |digest| digest.to_string())
     }
 
-    /// The name in full, such as `docker.io/library/nginx`.
+    /// Returns the fully qualified name, such as `docker.io/library/nginx`.
     pub(super) fn repository(&self) -> String {
         format!("{}/{}", self.registry, self.path)
     }
 
-    /// The last part of the name.
+    /// Returns the last component of the name.
     pub(super) fn base_name(&self) -> &str {
         self.path.rsplit('/').next().unwrap_or(&self.path)
     }
 }
 
-/// It always has a tag or a digest, because an engine takes a bare name such as `db` for the beginning of an id.
+/// The output always includes a tag or a digest, because an engine treats a bare name such as `db` as an ID prefix.
 impl fmt::Display for Reference {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}{}{}", self.name, if self.digest.is_some() { '@' } else { ':' }, self.version())
     }
 }
 
-/// Whether the text is an image's id, whole or as `docker images` shortens it.
+/// Returns whether the text is an image ID, either in full or in the short form that `docker images` shows.
 pub(super) fn is_id(text: &str) -> bool {
     let digits = text.strip_prefix("sha256:").unwrap_or(text);
     matches!(digits.len(), 12 | 64) && digits.bytes().all(|digit| matches!(digit, b'0'..=b'9' | b'a'..=b'f'))
 }
 
-/// The registry at a host name. Docker Hub has several.
+/// Returns the canonical registry name for a hostname. Docker Hub has several hostnames.
 pub(super) fn registry_of(host: &str) -> &str {
     if matches!(host, "index.docker.io" | "registry-1.docker.io") { DOCKER_HUB } else { host }
 }

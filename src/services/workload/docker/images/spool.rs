@@ -1,5 +1,5 @@
-//! Takes images out of the engine, which gives them only whole and as one archive. A spool is a file without a name, so
-//! its room is freed with its last user, also when the node is killed.
+//! Exports images from the engine, which can only export an entire image as one archive. A spool is an unlinked
+//! temporary file, so its disk space is freed when the last user closes it, even if the node is killed.
 
 use std::{
     cmp::Reverse,
@@ -27,20 +27,20 @@ use super::{
     store::{LocalImage, Store},
 };
 
-/// How long a new spool stays although nobody reads it. The hosts of a workload ask at about the same time.
+/// How long a new spool is kept without readers. A workload's hosts request an image at about the same time.
 const LINGER: Duration = Duration::from_mins(1);
 
-/// The chunks of an archive that may wait for the thread that reads them.
+/// How many chunks of an archive may be queued for the reader thread.
 const CHUNKS_WAITING_MAX: usize = 8;
 
-/// How many of the engine's images are searched for a layer. Each costs a call, and the engine lists the newest first.
+/// How many local images are searched for a layer. Each costs an API call, and the engine lists the newest first.
 const SEARCHED_IMAGES_MAX: usize = 200;
 
 #[derive(Debug)]
 pub(super) struct Spools {
     store: Store,
     directory: PathBuf,
-    /// By the image's id. The lock is held while a spool is written, so only one is written at a time.
+    /// The open spools by image ID. The lock is held while a spool is written, so only one is written at a time.
     open: Mutex<BTreeMap<String, Weak<Archive>>>,
 }
 
@@ -49,12 +49,12 @@ impl Spools {
         Self { store, directory, open: Mutex::default() }
     }
 
-    /// Reads an image for its manifest alone, which takes no room on the disk.
+    /// Reads an image only to compute its manifest, which needs no disk space.
     pub(super) async fn survey(&self, id: &str) -> Result<Arc<Archive>, EngineError> {
         self.read_with(id, Archive::survey).await
     }
 
-    /// The engine's images that have any of these layers. Those that have the most come first.
+    /// Returns the local images that have any of these layers, ordered by how many they have, most first.
     pub(super) async fn holders(&self, layers: &[Digest]) -> Result<Vec<LocalImage>, EngineError> {
         let mut holders = Vec::new();
         let shared = |image: &LocalImage| layers.iter().filter(|layer| image.layers.contains(layer)).count();
@@ -81,18 +81,18 @@ impl Spools {
         let lingering = archive.clone();
         tokio::spawn(async move {
             sleep(LINGER).await;
-            // Freeing a large file takes a while.
+            // Freeing a large file can block for a while.
             spawn_blocking(move || drop(lingering));
         });
         Ok(archive)
     }
 
-    /// Writes an image's archive to a file, as the engine gives it.
+    /// Writes an image's archive to a file, exactly as the engine exports it.
     pub(super) async fn save(&self, id: &str, file: File) -> Result<Arc<Archive>, EngineError> {
         let copy = move |chunks: Chunks| -> io::Result<Option<Archive>> {
             let mut tar = Copying { from: chunks, to: BufWriter::new(file) };
             let archive = Archive::read(&mut tar, None)?;
-            // The padding at the end belongs to the file too.
+            // Copy the trailing padding too.
             io::copy(&mut tar, &mut io::sink())?;
             tar.to.flush()?;
             Ok(archive)
@@ -100,7 +100,7 @@ impl Spools {
         self.read_with(id, copy).await
     }
 
-    /// Spools an archive that [`Self::save`] has written.
+    /// Spools an archive that [`Self::save`] wrote.
     pub(super) async fn spool_file(&self, file: File) -> Result<Arc<Archive>, EngineError> {
         let _alone = self.open.lock().await;
         let directory = self.directory.clone();
@@ -112,7 +112,7 @@ impl Spools {
         }
     }
 
-    /// Hands the engine's archive of an image to `read`, on a thread that may block.
+    /// Exports an image, and passes the archive to `read` on a blocking thread.
     async fn read_with(
         &self,
         id: &str,
@@ -135,7 +135,7 @@ impl Spools {
     }
 }
 
-/// The next bytes of a blob in a spool.
+/// Reads one chunk of a blob from a spool.
 pub(super) async fn chunk(archive: &Arc<Archive>, blob: Digest, position: u64) -> io::Result<Vec<u8>> {
     let archive = archive.clone();
     spawn_blocking(move || archive.chunk(blob, position)).await?
@@ -150,7 +150,7 @@ fn unnamed_file(directory: PathBuf) -> io::Result<File> {
     Ok(file)
 }
 
-/// Writes to a file whatever is read through it.
+/// A reader that copies everything that it reads to a file.
 struct Copying {
     from: Chunks,
     to: BufWriter<File>,
@@ -164,7 +164,7 @@ impl Read for Copying {
     }
 }
 
-/// Hands what a task receives to a thread that blocks.
+/// A blocking reader over chunks that an async task sends.
 struct Chunks {
     chunks: mpsc::Receiver<Bytes>,
     rest: Bytes,

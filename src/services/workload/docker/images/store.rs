@@ -1,4 +1,4 @@
-//! The engine's calls about images.
+//! Wraps the image endpoints of the engine API.
 
 use std::{convert::Infallible, time::Duration};
 
@@ -16,32 +16,32 @@ use super::{
     reference::Reference,
 };
 
-/// How long Docker may report no progress of a pull from a registry. It reports several times a second.
+/// How long a Docker pull may go without a progress report. Docker normally reports several times per second.
 const PROGRESS_PAUSE_MAX: Duration = Duration::from_mins(2);
 
-/// How long an engine may be silent where it reports no progress: Docker copies a whole image before it sends the first
-/// byte of its archive, and Podman says nothing during a layer.
+/// The idle timeout for operations that report no progress. Docker copies an entire image before it sends the first
+/// byte of an archive, and Podman reports nothing while it pulls a layer.
 pub(super) const WORK_PAUSE_MAX: Duration = Duration::from_mins(15);
 
-/// How long a pull or a load may take in all. That is enough for 10 GB at 4 Mbit/s.
+/// The overall timeout for a pull or a load. It is enough for 10 GB at 4 Mbit/s.
 const PULL_TIME_MAX: Duration = Duration::from_hours(6);
 
 /// How long the engine may take to delete an image's files.
 const REMOVAL_TIMEOUT: Duration = Duration::from_mins(2);
 
-/// An image that the engine has.
+/// An image in the local engine.
 #[derive(Clone, Debug, Default)]
 pub(super) struct LocalImage {
-    /// It differs between engines, and never leaves this host.
+    /// The ID differs between engines, so it is never sent to another host.
     pub(super) id: String,
     pub(super) tags: Vec<String>,
-    /// Its names of the form `NAME@DIGEST`.
+    /// The image's names of the form `NAME@DIGEST`.
     pub(super) digests: Vec<Reference>,
-    /// Docker 28 does not report it for an image that a pull has left incomplete.
+    /// Docker 28 does not report the platform of an image that a pull left incomplete.
     pub(super) platform: Option<String>,
-    /// The digests of its uncompressed layers.
+    /// The digests of the uncompressed layers.
     pub(super) layers: Vec<Digest>,
-    /// A digest of its layers and settings, which is the same on every engine.
+    /// A digest of the layers and settings, which is the same on every engine.
     pub(super) fingerprint: String,
 }
 
@@ -51,7 +51,7 @@ pub(super) struct Store {
 }
 
 impl Store {
-    /// The image with this name or id.
+    /// Looks up an image by name or ID.
     pub(super) async fn find(&self, name: &str) -> Result<Option<LocalImage>, EngineError> {
         let image = match self.client.get(&format!("/images/{}/json", escaped(name))).await {
             Err(error) if error.kind == EngineErrorKind::Missing => return Ok(None),
@@ -68,7 +68,7 @@ impl Store {
         }))
     }
 
-    /// The ids of the images, without the intermediate ones of builds.
+    /// Lists the IDs of all images except intermediate build images.
     pub(super) async fn ids(&self) -> Result<Vec<String>, EngineError> {
         let images = self.client.get("/images/json").await?;
         Ok(images
@@ -80,14 +80,15 @@ impl Store {
             .collect())
     }
 
-    /// Gives an image a further name, which has a tag.
+    /// Adds a `NAME:TAG` to an image.
     pub(super) async fn tag(&self, id: &str, name: &str) -> Result<(), EngineError> {
         let (repository, tag) = name.rsplit_once(':').unwrap_or((name, "latest"));
         let path = format!("/images/{}/tag?repo={}&tag={}", escaped(id), escaped(repository), escaped(tag));
         self.client.post(&path, &Value::Null).await.map(drop)
     }
 
-    /// Removes a name, and with the last name the image. The engine refuses that while a container uses the image.
+    /// Removes a name. Removing the last name deletes the image, which the engine refuses to do while a container uses
+    /// it.
     pub(super) async fn remove(&self, name: &str) -> Result<(), EngineError> {
         let request = Request::delete(format!("/images/{}?noprune=1", escaped(name))).timeout(REMOVAL_TIMEOUT);
         match self.client.call(request).await {
@@ -96,8 +97,8 @@ impl Store {
         }
     }
 
-    /// Removes a tag and keeps its image, also if that has no other name. The API has no such call, so the tag moves
-    /// to a new, empty image, and goes with that one.
+    /// Removes a tag but keeps the image, even if it has no other name. The API has no such call, so the tag is moved
+    /// to a new, empty image, which is then removed.
     pub(super) async fn untag(&self, name: &str, id: &str) -> Result<(), EngineError> {
         self.add_empty(name).await?;
         if self.find(name).await?.is_some_and(|image| image.id == id) {
@@ -106,7 +107,7 @@ impl Store {
         self.remove(name).await
     }
 
-    /// Makes an image without files.
+    /// Creates an empty image.
     pub(super) async fn add_empty(&self, name: &str) -> Result<(), EngineError> {
         let import = Request::post(format!("/images/create?fromSrc=-&repo={}", escaped(name)));
         self.read_reports(self.client.stream(import.header("content-length", "0".to_owned()))).await
@@ -123,7 +124,7 @@ impl Store {
         self.read_reports(self.client.stream(with_login(Request::post(path).timeout(pause_max), login))).await
     }
 
-    /// The platforms for which its registry has an image. Podman lacks this call.
+    /// Returns the platforms for which the registry has an image. Podman does not have this endpoint.
     pub(super) async fn platforms(&self, image: &Reference, login: Option<String>) -> Result<Vec<String>, EngineError> {
         let request = Request::get(format!("/distribution/{}/json", escaped(&image.to_string())));
         let answer = self.client.call(with_login(request.timeout(PROGRESS_PAUSE_MAX), login)).await?;
@@ -132,7 +133,7 @@ impl Store {
         Ok(answer["Platforms"].as_array().into_iter().flatten().filter_map(name).collect())
     }
 
-    /// Loads an archive that gives its image this name. The caller watches for an engine that stalls.
+    /// Loads an archive whose image is called `name`. The caller must detect a stalled engine.
     pub(super) async fn load(&self, name: &Reference, mut archive: mpsc::Receiver<Bytes>) -> Result<(), EngineError> {
         let chunks = poll_fn(move |context| archive.poll_recv(context).map(|next| next.map(Ok::<_, Infallible>)));
         let upload = self.client.upload("/images/load?quiet=1", Body::from_stream(chunks));
@@ -146,17 +147,17 @@ impl Store {
         loaded
     }
 
-    /// The image as a tar archive.
+    /// Streams the image as a tar archive.
     pub(super) async fn save(&self, id: &str) -> Result<Stream, EngineError> {
         self.client.stream(Request::get(format!("/images/{}/get", escaped(id))).timeout(WORK_PAUSE_MAX)).await
     }
 
-    /// Reads an answer of progress reports to its end. A failure after the first one comes with status 200.
+    /// Reads a stream of progress reports to the end. A failure after the first report still has HTTP status 200.
     async fn read_reports(&self, answer: impl Future<Output = Result<Stream, EngineError>>) -> Result<(), EngineError> {
         let reports = async {
             let mut reports = answer.await?;
             while let Some(report) = reports.line().await? {
-                // The containerd store reports this failure like any progress.
+                // The containerd store reports this failure as ordinary progress.
                 let not_unpacked = report["stream"].as_str().filter(|line| line.starts_with("Error unpacking"));
                 let error = report["errorDetail"]["message"].as_str().or(report["error"].as_str()).or(not_unpacked);
                 if let Some(error) = error.map(str::trim) {
@@ -169,7 +170,8 @@ impl Store {
     }
 }
 
-/// Engines differ in the settings that they report, and in how they write an empty one.
+/// Hashes a fixed, normalized set of settings, because engines differ in which settings they report and how they encode
+/// empty values.
 fn fingerprint(image: &Value) -> String {
     const SETTINGS: [&str; 9] =
         ["Cmd", "Entrypoint", "Env", "ExposedPorts", "Labels", "StopSignal", "User", "Volumes", "WorkingDir"];
@@ -179,7 +181,7 @@ fn fingerprint(image: &Value) -> String {
         Value::String(text) if !text.is_empty() => json!(text),
         _ => Value::Null,
     });
-    // An incomplete image has nothing but its id.
+    // An incomplete image reports only its ID.
     let layers = image["RootFS"].get("Layers").unwrap_or(&image["Id"]);
     Digest::of(json!([image["Architecture"], layers, set]).to_string().as_bytes()).hex()
 }

@@ -1,5 +1,5 @@
-//! Gives images this node's tags, and takes them away. An image keeps no other name that the node has caused, so the
-//! engine's other names always are the operator's.
+//! Adds and removes this node's image tags. Any other name that the node causes an image to get is removed immediately,
+//! so all remaining names belong to the operator.
 
 use std::{collections::BTreeSet, path::PathBuf, time::SystemTime};
 
@@ -17,18 +17,18 @@ use super::{
 #[derive(Debug)]
 pub(super) struct Tags {
     store: Store,
-    /// The lock is held while a tag changes, so that a clean-up cannot remove one that has just been set again.
+    /// The lock is held while a tag changes, so that a cleanup cannot remove a tag that was just set again.
     records: Mutex<Records>,
 }
 
-/// An image on the engine that may lack this node's tag.
+/// An image in the engine that may not have this node's tag yet.
 pub(super) struct Arrival {
     pub(super) image: LocalImage,
-    /// The name under which this node has just pulled or loaded it.
+    /// The name under which this node just pulled or loaded the image.
     pub(super) came_as: Option<Reference>,
-    /// Whether the engine lacked it before that.
+    /// Whether the engine did not have the image before.
     pub(super) is_new: bool,
-    /// As in a [`Record`].
+    /// See [`Record::blobs`].
     pub(super) blobs: Vec<Digest>,
 }
 
@@ -37,7 +37,7 @@ impl Arrival {
         Self { image, came_as: None, is_new: false, blobs: Vec::new() }
     }
 
-    /// Runs a pull or a load that gives an image this name.
+    /// Runs a pull or a load that results in an image with this name.
     pub(super) async fn by(
         store: &Store,
         name: &Reference,
@@ -56,17 +56,17 @@ impl Tags {
         Self { store, records: Mutex::new(Records::open(file)) }
     }
 
-    /// What an earlier pin or transfer has found out about the image with this id.
+    /// Returns the cached content of the image with this ID, from an earlier pin or transfer.
     pub(super) async fn content(&self, id: &str) -> Option<Content> {
         self.records.lock().await.by_tag.values().filter(|record| record.id == id).find_map(|record| record.content)
     }
 
-    /// Whether this node has set the tag and not removed it, whatever others have done to it since.
+    /// Returns whether this node set the tag and has not removed it, regardless of what others have done to it since.
     pub(super) async fn was_set(&self, tag: &str) -> bool {
         self.records.lock().await.by_tag.contains_key(tag)
     }
 
-    /// The blobs that the containerd store is known to have.
+    /// Returns the blobs that the containerd store is known to have.
     pub(super) async fn stored_blobs(&self) -> Result<BTreeSet<Digest>, EngineError> {
         let ids = self.store.ids().await?;
         let records = self.records.lock().await;
@@ -74,7 +74,7 @@ impl Tags {
         Ok(present.flat_map(|record| record.blobs.iter().copied()).collect_set())
     }
 
-    /// Tags an image, so that it survives `docker image prune` and a new build under its old name.
+    /// Tags an image, so that it survives `docker image prune` and a rebuild under its old name.
     pub(super) async fn keep(
         &self,
         arrival: &Arrival,
@@ -84,7 +84,7 @@ impl Tags {
     ) -> Result<(), EngineError> {
         let image = &arrival.image;
         let mut records = self.records.lock().await;
-        // A record whose tag is gone says nothing: the operator may have removed the image, and loaded it again.
+        // Ignore a record whose tag is gone, because the operator may have removed the image and loaded it again.
         let was_ours =
             |tag: &String| records.by_tag.get(tag).is_some_and(|known| known.is_ours && known.id == image.id);
         let is_ours = arrival.is_new || image.tags.iter().any(was_ours);
@@ -102,9 +102,9 @@ impl Tags {
         Ok(())
     }
 
-    /// Removes the name under which an image has come.
+    /// Removes the name under which an image was pulled or loaded.
     async fn remove_first_name(&self, name: &Reference, id: &str, is_ours: bool) {
-        // Removing a tag would also remove the names by digest that the operator's image has.
+        // A normal tag removal would also remove the digest references of the operator's image.
         let removed = if name.digest.is_none() && !is_ours {
             self.store.untag(&name.to_string(), id).await
         } else {
@@ -115,15 +115,16 @@ impl Tags {
         }
     }
 
-    /// Sets a tag again that has been removed from an image that is still there, and says whether it has. `docker image
-    /// prune --all` may leave an image that is in use only one of its tags.
+    /// Restores a tag that was removed from an image that still exists, and returns whether it did. `docker image prune
+    /// --all` may strip an image that is in use of all but one tag.
     pub(super) async fn restore(&self, tag: &str) -> Result<bool, EngineError> {
         let Some(record) = self.records.lock().await.by_tag.get(tag).cloned() else { return Ok(false) };
         let Some(image) = self.store.find(&record.id).await? else { return Ok(false) };
         self.keep(&Arrival::found(image), tag, record.content, record.unclaimed_since).await.map(|()| true)
     }
 
-    /// Removes an image that was fetched in vain. One that the engine had before only loses its new tag.
+    /// Removes an image that was fetched but turned out to be unusable. An image that the engine already had only loses
+    /// its new tag.
     pub(super) async fn discard(&self, arrival: &Arrival) {
         if let Some(name) = &arrival.came_as
             && (arrival.is_new || name.digest.is_none())
@@ -132,7 +133,7 @@ impl Tags {
         }
     }
 
-    /// Removes this node's tags other than these. An image that a container still uses waits for a later call.
+    /// Removes this node's tags except those in `named`. An image that a container still uses is left for a later call.
     pub(super) async fn clean_up(&self, named: &BTreeSet<String>) -> Result<(), EngineError> {
         let mut records = self.records.lock().await;
         let mut outcome = Ok(());

@@ -1,8 +1,8 @@
-//! How one host asks another for an image, on one stream.
+//! The protocol by which one host fetches an image from another over a single stream.
 //!
-//! The receiver sends [`PROTOCOL`] and the pinned digest, and gets the manifest. Then it sends the digest of each blob
-//! that it needs, and shuts the stream down at the end. An answer is [`CONTENT`] or [`REFUSAL`], a length of eight
-//! bytes, and that many bytes. The receiver checks every byte against the digest from the cluster's log.
+//! The receiver sends [`PROTOCOL`] and the pinned digest, and gets the manifest. It then sends the digest of each blob
+//! that it needs, and finally shuts down the stream. Each response consists of [`CONTENT`] or [`REFUSAL`], an
+//! eight-byte length, and the payload. The receiver verifies every byte against the digest from the cluster's log.
 
 use std::{io, sync::Arc, time::Duration};
 
@@ -23,27 +23,28 @@ use super::{
 
 const PROTOCOL: u8 = 1;
 const CONTENT: u8 = 0;
-/// Its bytes are a sentence.
+/// The payload is an error message.
 const REFUSAL: u8 = 1;
 
 const REFUSAL_BYTES_MAX: u64 = 1_000;
 
-/// How long a chunk may take. So a transfer needs at least 35 kbit/s, and it outlasts the failure of a relay.
+/// The timeout for one chunk. It implies a minimum rate of 35 kbit/s, and is long enough to survive a relay failure.
 const CHUNK_TIMEOUT: Duration = Duration::from_mins(1);
 
-/// How long the sender may take to spool an image, besides [`SPOOLED_BYTES_PER_SECOND`]. It may be spooling another.
+/// The time that the sender gets to spool an image, in addition to the time implied by [`SPOOLED_BYTES_PER_SECOND`]. It
+/// may be busy spooling another image.
 const SPOOL_TIMEOUT: Duration = Duration::from_mins(2);
 
-/// What even a busy host with a slow disk spools.
+/// A conservative spooling rate for a busy host with a slow disk.
 const SPOOLED_BYTES_PER_SECOND: u64 = 2 << 20;
 
 /// How long the sender waits for the receiver, whose engine may be unpacking a large layer.
 const RECEIVER_PAUSE_MAX: Duration = Duration::from_mins(15);
 
-/// How long the receiver waits for the sender to confirm the end, which takes one round trip.
+/// How long the receiver waits for the sender to acknowledge the shutdown, which takes one round trip.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// How often a blob may be asked for, on average. Engines repeat a request that has failed.
+/// The average number of requests that are allowed per blob, which leaves room for retries.
 const REQUESTS_PER_BLOB_MAX: usize = 3;
 
 async fn within<T>(limit: Duration, step: impl Future<Output = io::Result<T>>) -> io::Result<T> {
@@ -51,11 +52,11 @@ async fn within<T>(limit: Duration, step: impl Future<Output = io::Result<T>>) -
     timeout(limit, step).await.unwrap_or_else(late)
 }
 
-/// The end of the stream on the host that has the image.
+/// The side of the stream that has the image.
 pub(super) struct Sender(pub(super) Box<dyn PeerStream>);
 
 impl Sender {
-    /// The digest of the image that the receiver wants.
+    /// Reads the request, and returns the digest of the image that the receiver wants.
     pub(super) async fn wanted(&mut self) -> io::Result<Digest> {
         let mut request = [0; 33];
         within(CHUNK_TIMEOUT, self.0.read_exact(&mut request)).await?;
@@ -73,7 +74,7 @@ impl Sender {
         self.close().await
     }
 
-    /// Answers requests until the receiver has all that it needs. Returns how many bytes of blobs that were.
+    /// Serves requests until the receiver has everything that it needs. Returns the number of blob bytes sent.
     pub(super) async fn send(&mut self, image: &Arc<Archive>) -> io::Result<u64> {
         let manifest = image.manifest.encode();
         self.head(CONTENT, manifest.len() as u64).await?;
@@ -114,14 +115,14 @@ impl Sender {
     }
 }
 
-/// The end of the stream on the host that lacks the image. Its errors say what the other host has done.
+/// The side of the stream that needs the image. Its error messages describe what the sender did.
 pub(super) struct Receiver {
     stream: Box<dyn PeerStream>,
-    /// The bytes of blobs so far.
+    /// The number of blob bytes received so far.
     pub(super) received: u64,
 }
 
-/// A blob that is arriving.
+/// A blob download in progress.
 pub(super) struct Download<'a> {
     receiver: &'a mut Receiver,
     digest: Digest,
@@ -130,7 +131,7 @@ pub(super) struct Download<'a> {
 }
 
 impl Receiver {
-    /// Asks for the image with this digest, whose blobs have `size` bytes in all.
+    /// Requests the image with this digest, whose blobs total `size` bytes.
     pub(super) async fn open(stream: Box<dyn PeerStream>, digest: Digest, size: u64) -> io::Result<(Self, Manifest)> {
         let mut receiver = Self { stream, received: 0 };
         let patience = SPOOL_TIMEOUT + Duration::from_secs(size / SPOOLED_BYTES_PER_SECOND);
@@ -148,17 +149,17 @@ impl Receiver {
         Ok(Download { receiver: self, digest: blob.digest, left: blob.size, hash: Sha256::new() })
     }
 
-    /// Tells the sender that nothing more is needed, and waits until it has heard that.
+    /// Tells the sender that the transfer is complete, and waits for the acknowledgment.
     pub(super) async fn close(mut self) {
         let closing = async {
             self.stream.shutdown().await?;
             self.stream.read(&mut [0]).await
         };
-        // The image has arrived either way.
+        // Ignore errors, because the image has already arrived.
         let _ = timeout(CLOSE_TIMEOUT, closing).await;
     }
 
-    /// Returns the length of the content that follows.
+    /// Sends a request, and returns the length of the content that follows.
     async fn ask(&mut self, request: &[u8], patience: Duration) -> io::Result<u64> {
         let head = async {
             self.stream.write_all(request).await?;
@@ -181,7 +182,7 @@ impl Receiver {
 }
 
 impl Download<'_> {
-    /// The next bytes. The last ones come only if the whole blob has the right digest.
+    /// Returns the next chunk. The last chunk is returned only if the entire blob matches its digest.
     pub(super) async fn chunk(&mut self) -> io::Result<Option<Bytes>> {
         if self.left == 0 {
             return Ok(None);
@@ -228,7 +229,7 @@ mod tests {
         Ok(Receiver::open(Box::new(stream), manifest().digest(), manifest().size()).await?.0)
     }
 
-    /// A real sender, whose archive also holds a file `private` that is no part of the image.
+    /// Starts a real sender. Its archive also contains a file `private` that is not part of the image.
     async fn honest() -> (Receiver, JoinHandle<io::Result<u64>>) {
         let tar = saved(&config(&[LAYER]), &[LAYER, b"private"]);
         let image = Arc::new(Archive::read(&tar[..], Some(tempfile::tempfile().unwrap())).unwrap().unwrap());
@@ -241,7 +242,7 @@ mod tests {
         (open(near).await.unwrap(), sending)
     }
 
-    /// What has arrived of a blob, and how that has ended.
+    /// Returns the bytes of a blob that arrived, and the result of the download.
     async fn fetch(receiver: &mut Receiver, blob: Blob) -> (Vec<u8>, io::Result<()>) {
         let mut bytes = Vec::new();
         let all = async {

@@ -1,5 +1,5 @@
-//! A local file or directory as an archive, on its way to a node or into a definition. Numeric owners, modes and
-//! symbolic links are kept. Sockets, pipes and devices are left out.
+//! Packs a local file or directory into an archive, to send it to a node or store it in a definition. Numeric owners,
+//! modes and symlinks are preserved. Sockets, pipes and devices are skipped.
 
 use std::{
     collections::BTreeMap,
@@ -17,22 +17,23 @@ use tar::{Archive, Builder, EntryType, Header};
 
 use crate::workload::docker::definition::contents::PLAIN_BYTES_MAX;
 
-/// The name that the file or directory has in its archive.
+/// The name of the top-level file or directory in an archive.
 pub(super) const ROOT: &str = "root";
 
-/// The most that fills a directory. It travels through a control node, and takes minutes.
+/// The size limit for a directory's initial content. The upload goes through a control node, and takes minutes at this
+/// size.
 pub(super) const FILL_BYTES_MAX: u64 = 1 << 30;
 
-/// What an entry counts besides its content, so that the same bound holds for many empty files.
+/// The overhead that each entry counts toward a size limit, so that the limit also covers many empty files.
 const ENTRY_BYTES: u64 = 1_024;
 
-/// How many files of a mount are compared, and up to which size. Settings are few and small, and the digests of so many
-/// fit into one request.
+/// Limits on the number and size of the files that are compared in a mount. Configuration files are few and small, and
+/// this many digests fit in one request.
 pub(super) const COMPARED_MAX: usize = 300;
 const COMPARED_BYTES_MAX: u64 = 1 << 20;
 
-/// The entries at and below a path, each directory before its own, until they have this many bytes. The last value says
-/// whether those are all. Only the path itself is followed if it is a link, as a bind mount does.
+/// Lists `root` and the entries below it, parents first, until they reach `bytes_max`. The flag is `true` if the list
+/// is complete. Like a bind mount, this follows a symlink only at `root` itself.
 fn walk(root: &Path, bytes_max: u64, counts_content: bool) -> io::Result<(Vec<(PathBuf, Metadata)>, bool)> {
     let mut found = Vec::new();
     let mut next = vec![PathBuf::new()];
@@ -61,7 +62,7 @@ fn walk(root: &Path, bytes_max: u64, counts_content: bool) -> io::Result<(Vec<(P
     Ok((found, true))
 }
 
-/// Joining an empty path would add a slash, which a file must not have.
+/// Joins two paths. Unlike `Path::join`, an empty `relative` adds no trailing slash, which would be invalid for a file.
 pub(super) fn below(root: &Path, relative: &Path) -> PathBuf {
     if relative.as_os_str().is_empty() { root.to_owned() } else { root.join(relative) }
 }
@@ -102,25 +103,25 @@ fn pack<W: Write>(root: &Path, bytes_max: u64, keeps_times: bool, output: W) -> 
     builder.into_inner()
 }
 
-/// The archive of a `config` mount, in Base64. It has no times, so unchanged files give the same text.
+/// Returns the Base64-encoded archive of a `config` mount. It omits timestamps, so unchanged files produce identical
+/// output.
 ///
-/// # Errors
-/// When the files cannot be read, or are more than a definition could hold.
+/// # Errors Fails if the files cannot be read or are too large for a definition.
 pub fn for_definition(path: &Path) -> io::Result<String> {
     Ok(BASE64.encode(&pack(path, PLAIN_BYTES_MAX as u64 / 2, false, Vec::new())?))
 }
 
-/// Writes the compressed archive that fills a lasting directory.
+/// Writes the compressed archive that populates a persistent directory.
 ///
-/// # Errors
-/// When the files cannot be read or are too large, and those of the output.
+/// # Errors Fails if the files cannot be read or are too large, or if writing fails.
 pub fn for_node<W: Write>(path: &Path, output: W) -> io::Result<W> {
     pack(path, FILL_BYTES_MAX, true, GzEncoder::new(output, Compression::fast()))?.finish()
 }
 
-/// Unpacks into a directory that is made anew, where the file or directory is then at [`ROOT`]. No entry leaves it.
+/// Recreates `directory` and unpacks an archive into it, which puts the content at [`ROOT`]. No entry can escape the
+/// directory.
 pub(super) fn unpack(input: impl Read, directory: &Path, keeps_times: bool) -> io::Result<()> {
-    // What an interrupted attempt has left was never mounted.
+    // Leftovers from an interrupted attempt were never mounted, so they are safe to remove.
     if directory.exists() {
         fs::remove_dir_all(directory)?;
     }
@@ -138,30 +139,31 @@ pub(super) fn unpack(input: impl Read, directory: &Path, keeps_times: bool) -> i
             return Err(io::Error::other("the archive has an entry that does not belong into it"));
         }
     }
-    // The checksum of a compressed archive is at its very end.
+    // Read to the end, because the checksum of a compressed archive comes last.
     io::copy(&mut archive.into_inner(), &mut io::sink())?;
-    // The engine would follow this link, and mount whatever it names on the host.
+    // The engine would follow the symlink and mount whatever it points to on the host.
     if fs::symlink_metadata(directory.join(ROOT))?.is_symlink() {
         return Err(io::Error::other("the archive is a link"));
     }
     Ok(())
 }
 
-/// The SHA-256 of a small regular file below a path. Nothing for anything else.
+/// Returns the SHA-256 digest of a small regular file under `root`, or `None` for anything else.
 pub fn digest(root: &Path, relative: &str) -> Option<String> {
     let path = below(root, Path::new(relative));
     let about = if relative.is_empty() { fs::metadata(&path) } else { fs::symlink_metadata(&path) }.ok()?;
     if !about.is_file() || about.len() > COMPARED_BYTES_MAX {
         return None;
     }
-    // A container may have put a pipe in its place meanwhile.
+    // Do not block, because a container may have replaced the file with a pipe in the meantime.
     let file = OpenOptions::new().read(true).custom_flags(OFlags::NONBLOCK.bits().cast_signed()).open(path).ok()?;
     let mut content = Vec::new();
     file.take(COMPARED_BYTES_MAX).read_to_end(&mut content).ok()?;
     Some(HEXLOWER.encode(&postroad_trust::sha256(&[&content])))
 }
 
-/// The digests of the first small files at or below a path, by their relative paths. A path that cannot be read has none.
+/// Returns the digests of the first small files at or below `root`, by relative path. The map is empty if `root` is
+/// unreadable.
 pub fn digests(root: &Path) -> BTreeMap<String, String> {
     let (entries, _) = walk(root, COMPARED_MAX as u64 * ENTRY_BYTES, false).unwrap_or_default();
     let mut found = BTreeMap::new();
@@ -171,7 +173,7 @@ pub fn digests(root: &Path) -> BTreeMap<String, String> {
     found
 }
 
-/// The digest of every file at or below a path. Nothing unless they are small together, and none is a link.
+/// Returns the digest of every file at or below `root`, or `None` if their total size is too large or any is a symlink.
 pub(super) fn small_files(root: &Path) -> Option<BTreeMap<String, String>> {
     let (entries, is_whole) = walk(root, COMPARED_BYTES_MAX, true).ok()?;
     if !is_whole {
@@ -185,8 +187,8 @@ pub(super) fn small_files(root: &Path) -> Option<BTreeMap<String, String>> {
     Some(files)
 }
 
-/// One digest of the names and contents of a path's files, if it has some and they are small. An empty directory has
-/// none, since it waits for a program's data.
+/// Returns a single digest of the names and contents of the files at `root`, if they are small. An empty directory has
+/// no fingerprint, because it is meant for a program's data.
 #[doc(hidden)]
 pub fn fingerprint(root: &Path) -> Option<String> {
     let files = small_files(root).filter(|files| !files.is_empty())?;

@@ -1,4 +1,4 @@
-//! Keeps the claims of workloads on this host's volumes in a file, since a later snapshot may not name them again.
+//! Persists the workloads' claims on this host's volumes, because a later snapshot may no longer list them.
 
 use std::{
     fs::{self, File},
@@ -17,7 +17,8 @@ pub(crate) struct StoredClaims {
 }
 
 impl StoredClaims {
-    /// Without a readable file the host remembers no volume, and still holds those that its snapshot names.
+    /// Loads the claims. If the file is unreadable, the host forgets earlier claims but still protects the volumes in
+    /// its snapshot.
     pub(crate) fn open(file: PathBuf) -> Self {
         let claims = read(&file).unwrap_or_else(|error| {
             if error.kind() != io::ErrorKind::NotFound {
@@ -32,7 +33,7 @@ impl StoredClaims {
         Arc::clone(&lock(&self.latest))
     }
 
-    /// Takes the claims of a new snapshot. Calls must not overlap.
+    /// Updates the claims from a new snapshot. Calls must not overlap.
     pub(crate) async fn replace(&self, mut claims: VolumeClaims) {
         let previous = self.latest();
         claims.remember(&previous);
@@ -42,7 +43,7 @@ impl StoredClaims {
         let claims = Arc::new(claims);
         *lock(&self.latest) = Arc::clone(&claims);
 
-        // A full disk is a common reason for a prune, so the volumes are held even if this fails.
+        // Protect the volumes even if the write fails, because a full disk is a common reason to prune.
         let file = self.file.clone();
         let written = spawn_blocking(move || write(&file, &claims)).await.map_err(io::Error::other);
         if let Err(error) = written.flatten() {

@@ -1,4 +1,4 @@
-//! The mounts of a Compose service and of a running container, as a description has them.
+//! Reads the mounts of a Compose service or a running container into a description.
 
 use std::path::{Component, Path};
 
@@ -11,10 +11,10 @@ use crate::workload::docker::{
     inspect::{items, text},
 };
 
-/// The key of a model under which each service has the relative paths of its bind mounts, by their targets.
+/// The model key that holds the relative paths of each service's bind mounts, by mount target.
 pub(crate) const RELATIVE: &str = "x-postroad-relative";
 
-/// A path as the engine compares it.
+/// Normalizes a path the way the engine does before comparing it.
 pub(crate) fn cleaned_path(path: &str) -> String {
     let mut parts = Vec::new();
     for part in Path::new(path).components() {
@@ -27,12 +27,12 @@ pub(crate) fn cleaned_path(path: &str) -> String {
     format!("/{}", parts.join("/"))
 }
 
-/// Whether the engine has chosen a volume's name.
+/// Returns whether the engine generated the volume's name.
 pub(crate) fn is_generated(volume: &str) -> bool {
     volume.len() == 64 && volume.bytes().all(|byte| byte.is_ascii_hexdigit())
 }
 
-/// Adds what a service of a model mounts.
+/// Adds the mounts of one of a model's services.
 pub(crate) fn of_service(found: &mut Description, model: &Value, name: &str) {
     let service = &model["services"][name];
     let mounted = &mut found.mounted;
@@ -93,7 +93,7 @@ fn wanted(model: &Value, service: &str, volume: &Value) -> WantedMount {
     }
 }
 
-/// The volumes and bind mounts of an inspected container, each with its source.
+/// Returns the volumes and bind mounts of an inspected container, with their sources.
 pub(crate) fn present(container: &Value, service: &str) -> Vec<Mount> {
     let of = |about: &Value| {
         let target = cleaned_path(text(&about["Destination"]));
@@ -108,7 +108,7 @@ pub(crate) fn present(container: &Value, service: &str) -> Vec<Mount> {
         let asked = asked.find(|asked| cleaned_path(text(&asked["Target"])) == target);
         let options = asked.map_or(&Value::Null, |asked| &asked["VolumeOptions"]);
         let is_own = |propagation: &&str| origin == MountOrigin::Bind && *propagation != "rprivate";
-        // The engine labels every volume by itself.
+        // The engine labels every volume automatically, so the option only matters for bind mounts.
         let is_label = |mode: &&str| origin == MountOrigin::Bind && ["z", "Z"].contains(mode);
         Some(Mount {
             service: service.to_owned(),
@@ -127,7 +127,7 @@ pub(crate) fn present(container: &Value, service: &str) -> Vec<Mount> {
     items(&container["Mounts"]).iter().filter_map(of).collect()
 }
 
-/// Adds what a single container mounts, also by `--volumes-from`.
+/// Adds the mounts of a single container, including those from `--volumes-from`.
 pub(crate) fn of_container(found: &mut Description, container: &Value) {
     let wanted = |mount| WantedMount { mount, state: SourceState::Present, creation: None };
     found.mounted.mounts.extend(present(container, "").into_iter().map(wanted));

@@ -1,10 +1,11 @@
-//! Keeps every prune away from the volumes of this host's workloads.
+//! Protects the volumes of this host's workloads from pruning.
 //!
-//! An engine prunes the containers that have stopped, and then the volumes that no container names. So one container,
-//! the *holder*, names all volumes that workloads claim, and is of a kind that its engine does not prune. A container's
-//! mounts cannot change, so other volumes need a new holder. The old one goes only when the new one is in place.
+//! A prune removes stopped containers, and then the volumes that no container references. One container, the *holder*,
+//! therefore references all claimed volumes, and is set up so that its engine does not prune it. A container's mounts
+//! cannot change, so a different set of volumes needs a new holder. The old holder is removed only after the new one is
+//! in place.
 //!
-//! - `request`: what a holder is on Docker and on Podman
+//! - `request`: builds the holder for Docker and for Podman
 
 mod request;
 
@@ -25,7 +26,7 @@ use crate::workload::docker::{
     names::{HOLDER, Names, OWNER},
 };
 
-/// The label of the holders of release 0.3.0, which has one for each workload and never starts it.
+/// The label on holders from release 0.3.0, which creates one holder per workload and never starts it.
 const VOLUMES_OF: &str = "postroad.volumes-of";
 
 /// The holders of one node.
@@ -34,7 +35,7 @@ pub(crate) struct Holders<'a> {
     pub(crate) names: &'a Names,
 }
 
-/// A holder that the engine has.
+/// An existing holder container.
 struct Listed {
     id: String,
     name: String,
@@ -42,14 +43,15 @@ struct Listed {
 }
 
 impl Listed {
-    /// Whether Docker counts it as running, and so does not prune it.
+    /// Returns whether Docker considers the holder running, and therefore does not prune it.
     fn is_running(&self) -> bool {
         ["paused", "restarting", "running"].contains(&self.state.as_str())
     }
 }
 
 impl Holders<'_> {
-    /// Makes sure of a holder for the claimed volumes that exist, and removes all other holders. It removes no volume.
+    /// Ensures that a holder exists for the claimed volumes that are present, and removes all other holders. Never
+    /// removes a volume.
     pub(crate) async fn renew(
         &self,
         claims: Arc<VolumeClaims>,
@@ -63,7 +65,7 @@ impl Holders<'_> {
         let name = self.name(&volumes);
         let mut others = self.list().await?;
         let mut current = others.iter().position(|holder| holder.name == name).map(|place| others.remove(place));
-        // Docker cannot start a container whose removal has failed halfway.
+        // Docker cannot start a container whose removal failed partway.
         if let Some(dead) = current.take_if(|holder| holder.state == "dead") {
             self.remove(&dead).await?;
         }
@@ -76,7 +78,7 @@ impl Holders<'_> {
             started = self.client.post(&format!("/containers/{name}/start"), &Value::Null).await.map(drop);
         }
         for other in &others {
-            // A holder that has not started can replace only those that do not run either.
+            // If the new holder failed to start, it may only replace holders that are not running either.
             if started.is_ok() || !other.is_running() {
                 self.remove(other).await?;
             }
@@ -92,7 +94,7 @@ impl Holders<'_> {
         for holder in &holders {
             self.remove(holder).await?;
         }
-        // Docker answers as Podman does for a pod that is gone.
+        // This is safe on Docker, which responds as Podman does for a missing pod.
         self.delete(&format!("/libpod/pods/{}", self.pod())).await
     }
 
@@ -168,16 +170,17 @@ impl Holders<'_> {
     }
 }
 
-/// The names of those listed volumes that a holder is to mount. It blocks.
+/// Returns the names of the listed volumes that a holder should mount. Performs blocking I/O.
 fn choose(listed: &[Value], claims: &VolumeClaims, is_podman: bool) -> BTreeSet<String> {
     let mut chosen = BTreeSet::new();
     for volume in listed {
         let name = text(&volume["Name"]);
         let is_held = match Volume::of(volume) {
-            // One volume whose directory was deleted would keep the holder of all others from starting.
+            // A single volume whose directory was deleted would keep the holder from starting, leaving all others
+            // unprotected.
             Volume::Kept(directory) if claims.names(name) => directory.try_exists().unwrap_or(true),
             Volume::Kept(directory) => claims.remembers(name) && has_files(&directory),
-            // Docker prunes no such volume, and a holder that runs would depend on its mount.
+            // Docker does not prune these volumes, and a running holder would depend on their mounts.
             Volume::Bound(_) | Volume::Elsewhere(_) => is_podman && claims.names(name),
             Volume::Missing => false,
         };
@@ -188,7 +191,7 @@ fn choose(listed: &[Value], claims: &VolumeClaims, is_podman: bool) -> BTreeSet<
     chosen
 }
 
-/// A directory that cannot be read may have files.
+/// Returns whether a directory has files. An unreadable directory is assumed to have some.
 fn has_files(directory: &Path) -> bool {
     match directory.read_dir() {
         Ok(mut entries) => entries.next().is_some(),

@@ -1,10 +1,11 @@
-//! Deploys changed files into a host's copy of a relative bind mount, which containers may write too.
+//! Deploys updated files to a host's copy of a relative bind mount, which containers may also write to.
 //!
-//! The copy carries the fingerprint of what a command has left there in an extended attribute, which moves with the
-//! data. Only a copy that still has exactly those files is overwritten unasked, so no update mixes files into live
-//! data.
+//! An extended attribute on the copy holds the fingerprint of the last deployed files, and moves with the data. A copy
+//! is overwritten without confirmation only if it still has exactly those files, so an update never mixes files into
+//! live data.
 //!
-//! The host keeps the files of each update, and those from before the first, so that a rollback can put them back.
+//! The host keeps the files of each update, and those from before the first update, so that a rollback can restore
+//! them.
 
 use std::{
     collections::BTreeMap,
@@ -30,23 +31,26 @@ use super::{
 const PLACED: &str = "user.postroad.placed";
 const UPDATED: &str = "user.postroad.updated";
 
-/// Where the versions of all copies are kept, beside the workloads' directories. No workload has such a name.
+/// The directory for saved versions, next to the workloads' directories. It is not a valid workload name.
 const VERSIONS: &str = ".versions";
 
-/// The name of the version from before the first update. The others are named by their fingerprints.
+/// The name of the version from before the first update. Other versions are named after their fingerprints.
 const FIRST: &str = "first";
 
-/// How many versions of a copy are kept beside that one: more than a workload has revisions.
+/// How many versions of a copy are kept in addition to the first. This exceeds the number of revisions that a workload
+/// keeps.
 const VERSIONS_MAX: usize = 20;
 
-/// Marks files that are about to become a new copy. On a file system without attributes, an update asks instead.
+/// Stores the fingerprint on files that are about to become a new copy. Without xattr support, an update asks for
+/// confirmation.
 pub(super) fn mark_first(draft: &Path) {
     if let Some(fingerprint) = archive::fingerprint(draft) {
         let _ = setxattr(draft, PLACED, fingerprint.as_bytes(), XattrFlags::empty());
     }
 }
 
-/// A container may have put a link or a pipe in a file's place.
+/// Opens a path without following symlinks or blocking, because a container may have replaced a file with a symlink or
+/// a pipe.
 fn open(lasting: &Lasting, path: &Path, access: OFlags) -> io::Result<File> {
     let (above, name) = lasting.parent(path, false)?;
     let flags = access | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
@@ -59,7 +63,7 @@ fn read_mark(root: &File, attribute: &str) -> Option<String> {
     Some(String::from_utf8_lossy(value.get(..length)?).into_owned())
 }
 
-/// Nothing if the path is missing, or is not in the workload's directory.
+/// Describes a copy, or returns `None` if the path is missing or is outside the workload's directory.
 pub(super) fn inspect(lasting: &Lasting, path: &Path) -> Option<Filling> {
     let root = open(lasting, path, OFlags::RDONLY).ok()?;
     Some(Filling {
@@ -86,8 +90,8 @@ pub(super) fn deploy(lasting: &Lasting, path: &Path, packed: &[u8], is_forced: b
     })
 }
 
-/// Gives an untouched copy the files of the update with the fingerprint `wanted`, or else those from before any update.
-/// A host that has not deployed those files itself leaves the copy as it is.
+/// Restores an unmodified copy to the update with the fingerprint `wanted`, or to its state before any update if
+/// `wanted` is `None`. If this host did not deploy those files itself, the copy is left unchanged.
 pub(crate) fn follow(lasting: &Lasting, path: &Path, wanted: Option<&str>) -> io::Result<()> {
     let Some(copy) = inspect(lasting, path) else { return Ok(()) };
     let is_fingerprint = wanted.is_none_or(|wanted| wanted.bytes().all(|byte| byte.is_ascii_hexdigit()));
@@ -107,7 +111,7 @@ fn versions(lasting: &Lasting, path: &Path) -> PathBuf {
 }
 
 fn keep_version(lasting: &Lasting, path: &Path, name: &str, packed: &[u8]) -> io::Result<()> {
-    // A container can write the attribute from which the name comes.
+    // Validate the name, because it comes from an attribute that a container can write.
     if name != FIRST && !name.bytes().all(|byte| byte.is_ascii_hexdigit()) {
         return Ok(());
     }
@@ -128,7 +132,7 @@ fn keep_version(lasting: &Lasting, path: &Path, name: &str, packed: &[u8]) -> io
     Ok(())
 }
 
-/// Does something for the copy at `path` with the files of an archive.
+/// Unpacks an archive into a temporary directory, and runs `work` on the files to update the copy at `path`.
 fn with_unpacked(
     lasting: &Lasting,
     path: &Path,
@@ -154,7 +158,7 @@ fn replace_files(
 ) -> io::Result<()> {
     let (files, fingerprint) = archive::small_files(new).zip(archive::fingerprint(new)).ok_or_else(too_large)?;
     let root = open(lasting, path, OFlags::RDONLY)?;
-    // Files that somebody has added on the host stay.
+    // Keep files that someone added on the host.
     let earlier = if is_untouched { archive::small_files(path).unwrap_or_default() } else { BTreeMap::new() };
     for name in earlier.keys().filter(|name| !files.contains_key(*name)) {
         let outdated = below(path, Path::new(name));
@@ -166,7 +170,7 @@ fn replace_files(
             write_file(lasting, &below(new, Path::new(name)), &below(path, Path::new(name)))?;
         }
     }
-    // On a file system without attributes, the next update asks.
+    // Without xattr support, the next update asks for confirmation.
     let _ = fsetxattr(&root, PLACED, fingerprint.as_bytes(), XattrFlags::empty());
     let _ = match updated {
         Some(updated) => fsetxattr(&root, UPDATED, updated.as_bytes(), XattrFlags::empty()),
@@ -175,7 +179,8 @@ fn replace_files(
     Ok(syncfs(&root)?)
 }
 
-/// A file that is there keeps its inode, to which a container's mount may be bound, and so its owner and attributes.
+/// Writes a file in place. An existing file keeps its inode, which a container may have bind-mounted, along with its
+/// owner and attributes.
 fn write_file(lasting: &Lasting, from: &Path, to: &Path) -> io::Result<()> {
     let mut file = match open(lasting, to, OFlags::WRONLY) {
         Ok(file) => file,

@@ -1,5 +1,6 @@
-//! The mounts of a replica's containers. Each is asked for by name and none may be created, so the engine makes neither
-//! an anonymous volume nor a missing source. Only a mount that the engine labels relies on [`prepare`] for that.
+//! Builds the mounts of a replica's containers. Every mount is requested by name and with creation disabled, so the
+//! engine never creates an anonymous volume or a missing source. The exception is a mount that the engine labels for
+//! `SELinux`, which relies on the check in [`prepare`].
 
 use std::{
     collections::BTreeMap,
@@ -31,19 +32,19 @@ use crate::workload::docker::{
     obstacles::HAS_MOUNTS,
 };
 
-/// The directory of the gate that holds the files of `config` mounts, each under its digest.
+/// The gate subdirectory that holds the files of `config` mounts, each under its digest.
 const CONFIG: &str = "config";
 
-/// What the name of a scratch volume has after that of its replica.
+/// The part of a scratch volume's name that follows the replica's name.
 const SCRATCH: &str = "-scratch-";
 
-/// A file that exists while `SELinux` is on.
+/// A file that exists while `SELinux` is enabled.
 const SELINUX_SWITCH: &str = "/sys/fs/selinux/enforce";
 
-/// The label that an engine gives files for `z`.
+/// The label that an engine applies for the `z` option.
 const SHARED_LABEL: &[u8] = b"system_u:object_r:container_file_t:s0";
 
-/// What a container is given for a mount.
+/// The source that a container mounts.
 enum Source {
     Volume(String),
     Path(String),
@@ -59,9 +60,9 @@ fn source(mount: &Mount, setup: &Setup<'_>) -> Source {
             let digest = postroad_trust::sha256(&[json!(mount.identity()).to_string().as_bytes()]);
             Source::Volume(format!("{}{SCRATCH}{}", setup.name, HEXLOWER.encode(&digest[..6])))
         }
-        // A trial's gate is on a disk, so it gets no files.
+        // A dry run's gate is on disk, so no files are written to it.
         (MountKind::Config, _, Some(gate)) if setup.epoch == TRIAL => Source::Path(gate.directory.clone()),
-        // A model without a gate is only compared, and the digest in it tells which services get other files.
+        // A model without a gate is only used for comparison, where the digest shows which services have changed files.
         (MountKind::Config, _, gate) => {
             let gate = gate.map_or("", |gate| gate.directory.as_str());
             Source::Path(format!("{gate}/{CONFIG}/{}/{}", mount.source, archive::ROOT))
@@ -75,13 +76,13 @@ fn of<'a>(setup: &'a Setup<'_>, service: &'a str) -> impl Iterator<Item = (&'a M
     recorded(setup).filter(move |mount| mount.service == service).map(move |mount| (mount, source(mount, setup)))
 }
 
-/// A scratch volume is new, so it has no directory to choose.
+/// Returns the mount's subpath. A scratch volume starts out empty, so it has none.
 fn subpath(mount: &Mount) -> &str {
     if mount.is_lasting() { &mount.subpath } else { "" }
 }
 
-/// Whether the engine labels a path for `SELinux`. It does so only for an entry of `Binds`, whose source it also creates.
-/// That would open a gate that was closed, so the node labels the files of a `config` mount itself.
+/// Returns whether the engine labels the path for `SELinux`. It only does this for entries in `Binds`, whose missing
+/// sources it also creates. That would reopen a closed gate, so the node labels the files of a `config` mount itself.
 fn is_labelled_by_engine(mount: &Mount) -> bool {
     mount.is_lasting() && !mount.selinux.is_empty()
 }
@@ -93,7 +94,7 @@ fn without_unset(mut options: Value) -> Value {
     options
 }
 
-/// Gives a service of a Compose model its mounts, and adds what they need to the model's `volumes`.
+/// Adds a service's mounts to a Compose model, and declares the volumes that they need in the model's `volumes`.
 pub(crate) fn add_to_service(setup: &Setup<'_>, name: &str, service: &mut Object, volumes: &mut Object) {
     for (mount, source) in of(setup, name) {
         let mut entry = match source {
@@ -118,10 +119,10 @@ pub(crate) fn add_to_service(setup: &Setup<'_>, name: &str, service: &mut Object
     }
 }
 
-/// Gives the `HostConfig` of a single container its mounts.
+/// Adds a single container's mounts to its `HostConfig`.
 pub(crate) fn add_to_container(setup: &Setup<'_>, host: &mut Object) {
     for (mount, source) in of(setup, ONLY_SERVICE) {
-        // A later image may declare a volume where the definition has a tmpfs, which the command could not see.
+        // A newer image may declare a volume where the definition has a tmpfs, which the CLI could not see.
         let memory = members(member(host, "Tmpfs")).map(|(path, _)| path.as_str());
         let mut taken = memory.chain(items(member(host, "Mounts")).iter().map(|other| text(&other["Target"])));
         let is_covered = taken.any(|path| cleaned_path(path) == mount.target);
@@ -153,7 +154,7 @@ pub(crate) fn add_to_container(setup: &Setup<'_>, host: &mut Object) {
     }
 }
 
-/// Refuses a service whose data is missing, and makes what is the replica's own: scratch volumes and `config` files.
+/// Fails if a service's data is missing, and creates the per-replica sources: scratch volumes and `config` files.
 pub(crate) async fn prepare(
     client: &Client,
     setup: &Setup<'_>,
@@ -203,7 +204,7 @@ pub(crate) async fn prepare(
     Ok(())
 }
 
-/// Refuses a missing path, in whose place the engine would make an empty directory.
+/// Fails if the source path is missing, because the engine would create an empty directory in its place.
 async fn require_source(mount: &Mount) -> Result<(), EngineError> {
     let path = mount.source.clone();
     if let Ok(Ok(false)) = spawn_blocking(move || Path::new(&path).try_exists()).await {
@@ -216,7 +217,7 @@ async fn require_source(mount: &Mount) -> Result<(), EngineError> {
     Ok(())
 }
 
-/// Lets containers read a tree. No link is followed.
+/// Labels a tree so that containers can read it. Symlinks are not followed.
 fn label(path: &Path) -> io::Result<()> {
     lsetxattr(path, "security.selinux", SHARED_LABEL, XattrFlags::empty())?;
     if path.symlink_metadata()?.is_dir() {
@@ -230,12 +231,12 @@ fn label(path: &Path) -> io::Result<()> {
 pub(crate) async fn has_volume(client: &Client, name: &str) -> Result<bool, EngineError> {
     match client.get(&format!("/volumes/{}", escaped(name))).await {
         Err(error) if error.kind == EngineErrorKind::Missing => Ok(false),
-        // Podman also takes the beginning of a name.
+        // Podman also matches a prefix of a name.
         answer => answer.map(|volume| volume["Name"] == name),
     }
 }
 
-/// This never makes the gate itself, so a closed gate stays closed.
+/// Unpacks a `config` mount into the gate. It never creates the gate itself, so a closed gate stays closed.
 pub(super) fn fill(gate: &Gate, digest: &str, packed: &str) -> io::Result<()> {
     let all = Path::new(&gate.directory).join(CONFIG);
     let done = all.join(digest);
@@ -259,19 +260,19 @@ fn undeclared(service: &str, path: &str) -> EngineError {
     ))
 }
 
-/// The paths of the volumes that an inspected image declares.
+/// Returns the paths of the volumes that an inspected image declares.
 pub(super) fn declared(image: &Value) -> impl Iterator<Item = String> {
     members(&image["Config"]["Volumes"]).map(|(path, _)| cleaned_path(path))
 }
 
-/// Refuses an image for which the engine would make an anonymous volume. `asked` are the container's mounted paths.
+/// Rejects an image for which the engine would create an anonymous volume. `asked` lists the container's mount targets.
 pub(crate) async fn check_image(
     client: &Client,
     setup: &Setup<'_>,
     service: &str,
     asked: &[&str],
 ) -> Result<(), EngineError> {
-    // Every start follows a trial.
+    // Checking in the dry run is enough, because one precedes every start.
     if setup.epoch != TRIAL {
         return Ok(());
     }
@@ -282,7 +283,7 @@ pub(crate) async fn check_image(
     lacking.map_or(Ok(()), |path| Err(undeclared(service, &path)))
 }
 
-/// Refuses a created container that has a volume which was not asked for, or lacks the directory of one.
+/// Rejects a created container that has an unrequested volume, or that is missing a requested subpath.
 pub(crate) fn check_created(created: &Value, setup: &Setup<'_>, service: &str) -> Result<(), EngineError> {
     for volume in items(&created["Mounts"]).iter().filter(|mount| mount["Type"] == "volume") {
         let path = cleaned_path(text(&volume["Destination"]));
@@ -299,7 +300,8 @@ pub(crate) fn check_created(created: &Value, setup: &Setup<'_>, service: &str) -
     Ok(())
 }
 
-/// The scratch volumes that this node has made, each with its replica. No other volume has such labels and a name.
+/// Lists the scratch volumes that this node created, with their replicas. No other volume matches both the labels and
+/// the name.
 pub(crate) async fn scratch(client: &Client, names: &Names) -> Result<Vec<(ReplicaId, String)>, EngineError> {
     let filter = filters(&[("label", &format!("{OWNER}={}", names.owner()))]);
     let listed = client.get(&format!("/volumes?{filter}")).await?;

@@ -1,4 +1,5 @@
-//! What a host does with its volumes and files for a command, before the workload's record names them.
+//! Runs the storage tasks that the CLI sends to a host, to inspect and prepare volumes and files before they are added
+//! to the workload's record.
 
 use std::{
     collections::BTreeMap,
@@ -39,17 +40,17 @@ use crate::workload::docker::{
     names::{COMPOSE_PROJECT, Names, OWNER, TRIAL},
 };
 
-/// Where a node keeps the relative bind mounts of projects, in its data directory.
+/// The subdirectory of the data directory that holds the relative bind mounts of projects.
 pub(crate) const DIRECTORY: &str = "mounts";
 
-/// Where archives arrive and are unpacked, in that directory. No workload has such a name.
+/// The subdirectory where archives are uploaded and unpacked. It is not a valid workload name.
 const INCOMING: &str = ".incoming";
 
 pub(crate) struct Storage<'a> {
     pub(crate) client: &'a Client,
     pub(crate) names: &'a Names,
     pub(crate) images: &'a Images,
-    /// Whoever holds it may have containers with the labels of a trial.
+    /// Must be held while containers with dry-run labels exist.
     pub(crate) trial: &'a tokio::sync::Mutex<()>,
     pub(crate) directory: &'a Path,
 }
@@ -119,7 +120,7 @@ impl Storage<'_> {
         let is_it = |mount: &&Value| Path::new(text(&mount["Destination"])) == target && mount["RW"] != false;
         for container in items(&listed) {
             let Some(mount) = items(&container["Mounts"]).iter().find(is_it) else { continue };
-            // A replica has Compose's labels too, but it is no project that could be adopted.
+            // A replica also has Compose labels, but it is not a project that can be adopted.
             let labels = &container["Labels"];
             let project = if labels[OWNER].is_null() { text(&labels[COMPOSE_PROJECT]) } else { "" };
             found.push(Writer {
@@ -137,7 +138,7 @@ impl Storage<'_> {
         if let Some(Value::Object(mut request)) = creation
             && !is_there
         {
-            // With these labels it could be taken for a scratch volume.
+            // With these labels, the volume could be mistaken for a scratch volume.
             if let Some(Value::Object(labels)) = request.get_mut("Labels") {
                 labels.retain(|key, _| !key.starts_with("postroad."));
             }
@@ -147,8 +148,9 @@ impl Storage<'_> {
         Ok(is_there)
     }
 
-    /// A node's unit may hide a part of its host, or make it read-only. So the engine looks for the path, and
-    /// makes it as it would for Compose, with a container that never starts.
+    /// Returns whether a host path existed, and creates it if `is_made` is set. The node's systemd unit may hide parts
+    /// of the host or make them read-only, so the engine does both through a container that is never started. It
+    /// creates the path just as it would for Compose.
     async fn path(&self, path: &str, is_made: bool, workload: Name, all: &[PinnedImage]) -> Result<bool, EngineError> {
         if Path::new(path).exists() {
             return Ok(true);
@@ -182,10 +184,9 @@ impl Storage<'_> {
 
     async fn probe(&self, request: &Value) -> Result<(), EngineError> {
         let id = escaped(text(&self.client.post("/containers/create", request).await?["Id"]));
-        // Asking for a file makes the engine set up the container's mounts. It does not matter that the file is
-        // missing.
+        // Requesting a file makes the engine set up the container's mounts, even though the file does not exist.
         let mounted = self.client.send(Request::get(format!("/containers/{id}/archive?path=/probe/.postroad"))).await;
-        // Its only volumes are those that the engine has just made for its image.
+        // `v=1` is safe, because the only volumes are those that the engine just created for the image.
         self.client.delete(&format!("/containers/{id}?v=1")).await?;
         mounted.map(drop)
     }
@@ -202,7 +203,8 @@ fn differing(root: &Path, digests: BTreeMap<String, String>) -> Option<Vec<Strin
     root.exists().then(|| others.map(|(name, _)| name).collect())
 }
 
-/// The directory of a workload's relative bind mounts. Containers write below it, so no link in it is followed.
+/// The persistent directory for a workload's relative bind mounts. Containers can write to it, so symlinks are never
+/// followed.
 pub(crate) struct Lasting {
     pub(crate) all: PathBuf,
     pub(crate) workload: Name,
@@ -218,7 +220,8 @@ impl Lasting {
         Ok(self.all.join(INCOMING).join(format!("{}.{extension}", self.workload)))
     }
 
-    /// The directory above a path, and the path's name in it.
+    /// Opens the parent directory of `path`, and returns it along with the file name. If `makes` is set, missing
+    /// parents are created.
     pub(super) fn parent<'a>(&self, path: &'a Path, makes: bool) -> io::Result<(OwnedFd, &'a OsStr)> {
         let outside = || io::Error::other(format!("{} is not in {}", path.display(), self.directory().display()));
         let within = path.strip_prefix(&self.all).ok().filter(|within| within.starts_with(self.workload.as_str()));
@@ -255,14 +258,14 @@ impl Lasting {
     pub(super) fn upload(&self, offset: u64, bytes: &[u8]) -> io::Result<()> {
         let path = self.incoming("tar.gz")?;
         let file = OpenOptions::new().write(true).create(true).truncate(offset == 0).open(path)?;
-        // Compression can add a little.
+        // Compression can make the data slightly larger.
         if offset != file.metadata()?.len() || offset > FILL_BYTES_MAX + (FILL_BYTES_MAX >> 6) {
             return Err(io::Error::other("another command is sending files for this workload, or there are too many"));
         }
         file.write_all_at(bytes, offset)
     }
 
-    /// The path appears whole or not at all, and never replaces anything.
+    /// Creates `path` atomically, without ever replacing an existing entry.
     pub(super) fn place(&self, path: &Path, is_filled: bool) -> io::Result<()> {
         let packed = self.incoming("tar.gz")?;
         let draft = self.incoming("new")?;

@@ -1,4 +1,4 @@
-//! Archives, lasting directories and the files of a gate, on a real disk.
+//! Tests archives, persistent directories and gate files on a real file system.
 
 use std::{
     fs::{self, Permissions},
@@ -79,7 +79,7 @@ fn the_files_of_a_config_come_only_into_an_open_gate() {
         );
     }
 
-    // The engine would follow a link in the place of the files.
+    // The engine would follow a symlink that took the place of the files.
     let (mut builder, mut header) = (Builder::new(Vec::new()), Header::new_gnu());
     header.set_metadata(&fs::symlink_metadata(from.join("link")).unwrap());
     header.set_entry_type(EntryType::Symlink);

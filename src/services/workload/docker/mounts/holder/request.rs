@@ -1,4 +1,5 @@
-//! The requests that create a holder. Each engine spares other containers when it prunes.
+//! Builds the requests that create a holder. They differ because Docker and Podman exempt different containers from
+//! pruning.
 
 use std::{collections::BTreeSet, path::Path};
 
@@ -6,20 +7,21 @@ use serde_json::{Value, json};
 
 use crate::workload::docker::names::{EPOCH, HOLDER, Names, OWNER, WORKLOAD};
 
-/// The directories of the host that its `sleep` needs.
+/// The host directories that the host's `sleep` needs to run.
 const PROGRAM_DIRECTORIES: [&str; 4] = ["/bin", "/lib", "/lib64", "/usr"];
 
-/// Release 0.3.0 would take a holder for another user of the data, and make no copies. With a workload and an epoch
-/// among its labels, a node that goes back to that release removes it as the remains of a replica.
+/// Returns a holder's labels. Release 0.3.0 would treat a holder as another user of the data and stop making copies.
+/// The workload and epoch labels make a node that is downgraded to that release remove the holder as a leftover
+/// replica.
 fn labels(names: &Names) -> Value {
     json!({ OWNER: names.owner(), HOLDER: "true", WORKLOAD: "postroad-volumes", EPOCH: "1" })
 }
 
-/// Docker spares only the containers that run. So the holder runs the host's `sleep`, without any rights. Docker starts
-/// it again before it answers its first request, also while the node is down.
+/// Docker only spares running containers, so the holder runs the host's `sleep` without any privileges. Docker restarts
+/// the holder before it serves its first request, even if the node is down.
 pub(super) fn for_docker(names: &Names, image: &str, volumes: &BTreeSet<String>) -> Value {
-    // Docker would make an empty volume in place of one that was removed a moment ago, and the workload would start on
-    // that. It reads a driver's options only to make a volume, so one that it does not know prevents this.
+    // If a volume was just removed, Docker would create an empty replacement and the workload would start on it. Docker
+    // reads driver options only when it creates a volume, so an unknown option prevents this.
     let options = json!({ "NoCopy": true, "DriverConfig": { "Name": "local", "Options": { "must-exist": "true" } } });
     let mut mounts = Vec::new();
     for volume in volumes {
@@ -40,7 +42,7 @@ pub(super) fn for_docker(names: &Names, image: &str, volumes: &BTreeSet<String>)
         "Image": image,
         "Cmd": ["/bin/sleep", "2147483647"],
         "User": "65534:65534",
-        // The first process of a container ignores SIGTERM unless it has a handler, which would delay each shutdown.
+        // A container's first process ignores SIGTERM unless it has a handler, which would delay every shutdown.
         "StopSignal": "SIGKILL",
         "Labels": labels(names),
         "HostConfig": {
@@ -56,12 +58,12 @@ pub(super) fn for_docker(names: &Names, image: &str, volumes: &BTreeSet<String>)
     })
 }
 
-/// Podman starts nothing after a reboot. But it prunes no container of a pod, and no pod that has never run.
+/// Podman starts nothing after a reboot. However, it never prunes a container in a pod, or a pod that has never run.
 pub(super) fn pod(name: &str) -> Value {
     json!({ "name": name, "no_infra": true })
 }
 
-/// Only Podman's own API can put a container into a pod.
+/// Builds the request for Podman's native API, which is the only API that can put a container in a pod.
 pub(super) fn for_podman(names: &Names, name: &str, pod: &str, image: &str, volumes: &BTreeSet<String>) -> Value {
     let mut mounts = Vec::new();
     for volume in volumes {
