@@ -1,20 +1,20 @@
-//! The node's HTTP API: the same table of routes on a Unix socket for this host and over the control protocol for other
-//! control nodes.
+//! The node's HTTP API. The same routes are served on a Unix socket for local clients, and over the control protocol
+//! for other control nodes.
 //!
-//! - [`server`]: how requests come in, and their time and trace
-//! - [`client`]: the client of commands, under its earlier path
-//! - `route`: the list of routes, and the one that a request is for
-//! - `request`: a request, and what a route is made of
-//! - [`compat`]: the names of earlier releases, and the answers of other ones
-//! - `conditional`: answers that a client knows already, and waiting for others
-//! - `console`: the pages of the console as JSON, of the fleet and of other nodes
-//! - `actions`: actions of operators
-//! - `lookup`: what a name or an id stands for
-//! - [`stop`]: how the API stops a node that has left
-//! - `failing`: what commands hear while no worker can start
-//! - [`types`]: the JSON of lists and single items
+//! - [`server`]: accepts requests, and applies timeouts and tracing
+//! - [`client`]: re-exports the API client under its former path
+//! - `route`: the route table and request dispatch
+//! - `request`: the request and route types
+//! - [`compat`]: compatibility with the names and responses of other releases
+//! - `conditional`: conditional requests and long polling
+//! - `console`: the console's pages as JSON, for the cluster and for individual nodes
+//! - `actions`: operator actions
+//! - `lookup`: resolves names and IDs
+//! - [`stop`]: stops a node that has left the cluster
+//! - `failing`: responds to commands while no worker can start
+//! - [`types`]: the JSON types of lists and items
 //!
-//! The others are handlers, one file for each part of the API.
+//! The remaining modules contain the handlers, one for each part of the API.
 
 #![allow(clippy::unused_async, reason = "handlers are async, also those that need not wait")]
 
@@ -94,33 +94,33 @@ pub(crate) use route::is_for_operators;
 pub use route::routes;
 pub use stop::StopSignal;
 
-/// How long a read waits for a leader. An election takes less, and without a majority an old state is better than none.
+/// How long a read waits for a leader. An election takes less, and without a quorum, stale state is better than none.
 const ELECTION_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The result of an API call.
 pub(crate) type ApiResult = Result<Output, Failure>;
 
-/// Lists the access to their host that a definition gives its containers. It is passed in as a function, because only
-/// the engine's driver knows the format of a definition.
+/// Lists the host access that a definition grants its containers. It is passed in as a function, because only the
+/// engine driver knows the definition's format.
 type HostAccess = fn(&Definition) -> Result<Vec<String>, String>;
 
-/// What handlers work with.
+/// The state shared by all handlers.
 pub(crate) struct ApiState {
-    /// Held by a link test: two at a time would measure each other.
+    /// Held during a link test, because concurrent tests would skew each other's results.
     link_test: tokio::sync::Mutex<()>,
-    /// Held by requests that wait for a change.
+    /// Limits the number of concurrent long-polling requests.
     waiting: tokio::sync::Semaphore,
     node: Arc<NodeHandle>,
     seen: ProblemAges,
     stop: StopSignal,
-    /// Whether control nodes may restart this node's actors, for operators who act from their consoles.
+    /// Whether control nodes may restart this node's actors on behalf of console operators.
     acts: bool,
     cache: FleetCache,
     jobs: jobs::Jobs,
     host_access: OnceLock<HostAccess>,
-    /// Where commands reach it.
+    /// The path of the API socket.
     socket: PathBuf,
-    /// Itself, for tasks that run beside a request.
+    /// A reference to itself, for tasks spawned by a request.
     me: Weak<ApiState>,
 }
 
@@ -170,11 +170,11 @@ impl ApiState {
         Failure::refused("NOT_CONTROL", message).hint(hint)
     }
 
-    /// The cluster's state, including every change that was acknowledged before this call. If the leader does not
-    /// confirm that, the state comes with a warning that it may be older.
+    /// Reads the cluster state, including every change acknowledged before this call. If the leader cannot confirm
+    /// that, the state is returned with a warning that it may be stale.
     async fn state(&self) -> Result<(Arc<Agreed>, Vec<String>), Failure> {
         let consensus = self.consensus()?;
-        // A node that has just started may lack the last entries that it had applied, until a leader confirms them.
+        // A node that just started may be missing the last entries that it had applied, until a leader confirms them.
         let election = async {
             while consensus.leader().is_none() && consensus.leaderless_for() < ELECTION_TIMEOUT {
                 sleep(ELECTION_TIMEOUT / 100).await;
@@ -193,7 +193,7 @@ impl ApiState {
     }
 }
 
-/// Nothing has this name, but perhaps a similar one was meant.
+/// A not-found error that suggests a similar name, if there is one.
 fn unknown<'a>(
     code: &'static str,
     noun: &str,

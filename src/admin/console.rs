@@ -1,19 +1,22 @@
-//! The console of a node: pages for a browser, each rendered from the same model as in the terminal and for scripts.
+//! The node's web and terminal console. Each page is rendered from one model, which the browser, the terminal and
+//! scripts all share.
 //!
 //! - [`html`]: the list of pages, and their HTML
-//! - [`page`]: the definition of a page
-//! - [`grid`]: the models as grids of text, for the terminal
-//! - `prose`: sentences in lines that fit a terminal
-//! - [`terminal`]: the console in a terminal
-//! - [`chart`]: pictures in SVG
-//! - [`metrics`]: metrics in Prometheus' format
-//! - [`actions`]: the actions that it allows, who may use them, and their audit
-//! - `operate`: the operations on the pages, which are commands; `sessions`: the keys of `console --web`
-//! - [`server`]: the answer at each address
-//! - [`listener`]: connections, TLS and tokens; `gate`: their pause in a handover
+//! - [`page`]: the type that defines a page
+//! - [`grid`]: tables that are shared by all outputs
+//! - `prose`: word wrapping for the terminal
+//! - [`terminal`]: the terminal console
+//! - [`chart`]: SVG charts
+//! - [`metrics`]: Prometheus metrics
+//! - [`actions`]: console actions, the tokens that authorize them, and their audit log
+//! - `operate`: the operations on the pages, which run commands
+//! - `sessions`: the session keys of `console --web`
+//! - [`server`]: the HTTP server and its routes
+//! - [`listener`]: connections, TLS and token authentication
+//! - `gate`: pauses new connections during a handover
 //!
-//! Pages only read what actors publish, so a stuck actor is shown and no page waits for one. The console has no actors
-//! of its own.
+//! Pages only read the state that actors publish, so they can show a stuck actor without waiting for it. The console
+//! has no actors of its own.
 
 pub mod actions;
 pub mod chart;

@@ -1,5 +1,5 @@
-//! The names that earlier releases had for items of this crate. Each module `in_PATH` is exported at that path.
-//! `docs/reference/compatibility.md` lists the names that cannot have their old meaning.
+//! Deprecated names that earlier releases used for this crate's items. Each module `in_PATH` is re-exported at that
+//! path. `docs/reference/compatibility.md` lists the names whose old meaning could not be preserved.
 
 use crate::model::tree::ActorCondition;
 

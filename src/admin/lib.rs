@@ -1,13 +1,13 @@
-//! A node's API and its console: what operators see of a node, and what they ask of it.
+//! A node's HTTP API and console, through which operators inspect and control the node.
 //!
-//! Start with [`api`] to follow a command, or with [`model`] to follow a page. A module imports only those above it in
-//! this list.
+//! Start with [`api`] to follow a command, or with [`model`] to follow a page. Each module only imports the modules
+//! above it in this table.
 //!
-//! | what | where |
+//! | Responsibility | Module |
 //! |---|---|
-//! | the data of each page, which the browser, the terminal and scripts all show | [`model`] |
-//! | the handlers of the HTTP API, for commands and other control nodes | [`api`] |
-//! | the console: pages for a browser, and metrics for Prometheus | [`console`] |
+//! | The view model of each page, shared by the browser, the terminal and scripts | [`model`] |
+//! | The HTTP API handlers, for commands and other control nodes | [`api`] |
+//! | The web and terminal console, and Prometheus metrics | [`console`] |
 
 pub mod api;
 pub mod console;

@@ -1,4 +1,5 @@
-//! The data of each page, computed by pure functions. The browser, the terminal and scripts show the same.
+//! The view models for the console's pages, computed by pure functions. The browser, the terminal and scripts all use
+//! the same models.
 
 pub mod actor;
 pub mod actors;

@@ -1,4 +1,4 @@
-//! The handlers of actions by operators: the audit, restarting actors, moving circuits, and the plan for rebalancing.
+//! Handlers for operator actions: reading the audit log, restarting actors, and moving and rebalancing circuits.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -38,17 +38,17 @@ pub(super) const ROUTES: &[Route] = &[
     serve(endpoint::RETRY_MOVES.pattern, &ApiState::retry_moves).open_to(OpenTo::ControlNodes),
 ];
 
-/// How long an actor keeps running so that the answer to a control node can be sent.
+/// How long to delay an actor's restart so that the response can reach the control node first.
 const ANSWER_FIRST: Duration = Duration::from_millis(200);
 
-/// Nodes that are asked at the same time to retry their moves: few of the requests that a control node may have open.
+/// How many nodes are asked concurrently to retry their moves. This is well below a control node's request limit.
 const RETRIES_AT_ONCE: usize = 8;
 
-/// Entries of the audit that are returned at a time.
+/// The maximum number of audit entries in a response.
 const LINES: usize = 200;
 
 impl ApiState {
-    /// The last entries of the audit, newest first; nodes that are no control nodes ask one.
+    /// Returns the latest audit entries, newest first. Other nodes forward the request to a control node.
     pub(super) async fn audit(&self, call: &ApiRequest) -> ApiResult {
         if self.consensus().is_err()
             && !call.forwarded
@@ -65,7 +65,7 @@ impl ApiState {
         let names = NodeNames::new(self.control());
         let with_names = |what: &str| {
             let mut what = what.to_owned();
-            // Only lines about relays need names. Other lines have the name beside the id, or quote a user's text.
+            // Only relay entries need names. Other entries already include the name, or quote a user's text.
             if what.starts_with("relay ") {
                 names.replace_ids(&mut what, "");
             }
@@ -86,7 +86,7 @@ impl ApiState {
         propose_own(self.control(), action).await.map_err(Failure::from)
     }
 
-    /// Makes an actor fail, so that its supervisor restarts it: on this node, or on the one that the query names.
+    /// Makes an actor fail so that its supervisor restarts it. The query can select another node.
     async fn restart(&self, call: &ApiRequest) -> ApiResult {
         let path = &decode(&call.parameter);
         let query = call.filters();
@@ -106,7 +106,7 @@ impl ApiState {
         self.act_on(node, format!("/api/restart/{}", Query::default().address(path))).await
     }
 
-    /// A control node requests a restart of an actor of this node, for an operator at its console.
+    /// Handles a restart that a control node forwarded on behalf of a console operator.
     fn restart_for_another(&self, path: &str) -> ApiResult {
         if self.acts {
             let directory = self.context().registry.clone();
@@ -115,10 +115,10 @@ impl ApiState {
             }
             let told = data(json!({ "actor": path, "node": self.context().name }));
             let path = path.to_owned();
-            // The answer goes out first: the actor may own the connection that carries it.
+            // Respond first, because the actor may own the connection that carries the response.
             tokio::spawn(async move {
                 sleep(ANSWER_FIRST).await;
-                // If it has stopped meanwhile, it restarts anyway.
+                // If it has stopped in the meantime, it restarts anyway.
                 let _ = directory.fail(&path, OPERATOR_RESTART);
             });
             return Ok(told);
@@ -131,7 +131,8 @@ impl ApiState {
         .hint(format!("Start {name} with console.act = \"on\"")))
     }
 
-    /// Refuses the root of the tree. No supervisor would start it again, so the worker would end with its connections.
+    /// Returns an actor's status, and rejects the root actor. No supervisor would restart the root, so the worker would
+    /// exit and drop its connections.
     fn status_of_supervised(&self, path: &str) -> Result<Status, Failure> {
         let view = self.context().registry.view(path).ok_or_else(|| self.no_actor(path))?;
         if view.supervisor.is_none() {
@@ -150,7 +151,7 @@ impl ApiState {
         }
     }
 
-    /// Has another node run the action at a path of its API.
+    /// Runs the action at this API path on another node.
     async fn act_on(&self, node: NodeId, path: String) -> ApiResult {
         let (status, body) = self.service()?.act_with_body(node, path, Vec::new()).await?;
         exchange::parse(status, &body)
@@ -176,7 +177,7 @@ impl ApiState {
             .hint(format!("See its state: postroad relay show {name}")))
     }
 
-    /// Plans which circuits to move so that flows are spread, and moves them unless only the plan was requested.
+    /// Plans circuit moves that spread flows across the relays, and executes them unless this is a dry run.
     async fn rebalance(&self, call: &ApiRequest) -> ApiResult {
         let wanted = call.read(endpoint::REBALANCE)?;
         let (moves, mut warnings) = self.rebalance_plan().await?;
@@ -211,7 +212,7 @@ impl ApiState {
             .warn(warnings))
     }
 
-    /// Asks each node whose automatic moves have failed to retry them, and returns the names of the nodes that do
+    /// Asks every node with failed automatic moves to retry them, and returns the names of the nodes that accepted
     /// (RP-17).
     async fn retry_failed_moves(&self, warnings: &mut Vec<String>, name: impl Fn(NodeId) -> String) -> Vec<String> {
         let Some(facts) = self.settled_facts().await else { return Vec::new() };
@@ -244,7 +245,7 @@ impl ApiState {
         Ok(data(json!({ "node": self.context().name })))
     }
 
-    /// The plan, from what nodes have reported to the leader.
+    /// Computes the rebalancing plan from the nodes' reports to the leader.
     async fn rebalance_plan(&self) -> Result<(Vec<CircuitMove>, Vec<String>), Failure> {
         let (state, warnings) = self.state().await?;
         let found = self.status().await;
@@ -286,7 +287,7 @@ fn down(path: &str) -> Failure {
         .hint(format!("See why: postroad actor {path}"))
 }
 
-/// The reason for a move, in a sentence.
+/// Explains a move in one sentence.
 fn why(next: &CircuitMove, name: impl Fn(NodeId) -> String) -> String {
     let ms = |us: u64| format!("{:.1} ms", us as f64 / 1e3);
     let before = next.from_round_trip_us.map_or_else(|| "not known".to_owned(), ms);

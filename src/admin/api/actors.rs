@@ -1,4 +1,4 @@
-//! The handlers of this node's actors: `/api/actors`, from the registry, and the pages of the console.
+//! Handlers for inspecting this node's actors: `/api/actors`, which reads the registry, and the console's actor pages.
 
 use postroad_api::endpoint;
 use postroad_core::time::Clock as _;
@@ -26,11 +26,11 @@ pub(super) const ROUTES: &[Route] = &[
     serve(endpoint::RECORDING_PAGE.pattern, &ApiState::recording_page),
 ];
 
-/// Events of an actor's journal that are shown.
+/// How many events of an actor's journal are shown.
 const JOURNAL_SHOWN: usize = 20;
 
 impl ApiState {
-    /// The actor at a path; without one, all.
+    /// Returns the actor at a path, or all actors if the path is empty.
     async fn actor_show(&self, call: &ApiRequest) -> ApiResult {
         let directory = &self.context().registry;
         let path = call.parameter.as_str();
@@ -79,7 +79,7 @@ impl ApiState {
         if let Some(number) = query.number("at") {
             let state = state_at(number).unwrap_or(Ok(Value::Null)).map_err(|error| error.to_string());
             facts.past = Some((number, state, before(number)));
-            // The message of that moment may be older than those that are shown.
+            // The selected message may be older than the messages shown by default.
             if !facts.messages.iter().any(|message| message.number == number) {
                 facts.messages = directory.journal(path, actor::MESSAGES_MAX).unwrap_or_default();
                 let at = facts.messages.iter().position(|message| message.number >= number).unwrap_or(0);

@@ -1,4 +1,4 @@
-//! The handlers of `/api/alert` and `/api/console/alerts`: the open alerts, and a test of the integrations.
+//! Handlers for `/api/alert` and `/api/console/alerts`, which list open alerts and test the integrations.
 
 use postroad_actors::alert::status::Alerts;
 use postroad_api::endpoint;
@@ -17,9 +17,9 @@ pub(super) const ROUTES: &[Route] = &[
 ];
 
 impl ApiState {
-    /// Checks the problems, so that the time at which each began is recorded, and hands them to the notifier if this
-    /// node sends alerts. With `asks_nodes`, other nodes are asked for their own problems. Otherwise their last answers
-    /// are used.
+    /// Checks for problems so that their start times are recorded, and passes them to the notifier if this node sends
+    /// alerts. If `asks_nodes` is set, other nodes are queried for their problems. Otherwise, their last responses are
+    /// used.
     pub(super) async fn observe_problems(&self, asks_nodes: bool, recent: &mut RecentProblems) {
         let status = self.status().await.into_inner();
         let recent = recent.note(&status.problems);
@@ -34,7 +34,7 @@ impl ApiState {
         alert.observe(alerts_of_each(status.problems, &recent, &cards, self.context().me));
     }
 
-    /// The alerts, from any node.
+    /// Lists the alerts. Works on any node.
     async fn alerts_page(&self, call: &ApiRequest) -> ApiResult {
         if self.consensus().is_err() {
             let page = if call.forwarded { None } else { self.of_control("/api/console/alerts").await };
@@ -56,7 +56,7 @@ impl ApiState {
         self.node.components().alert.list().ok_or_else(|| self.not_control())
     }
 
-    /// Answers another control node with the alerts, if this node leads.
+    /// Returns the alerts to another control node, if this node is the leader.
     async fn alerts_of_leader(&self, _: &ApiRequest) -> ApiResult {
         let alerts = self.alerts()?;
         if alerts.integrations.is_none() {

@@ -1,4 +1,4 @@
-//! The handlers of `/api/balancers`: the cluster's database balancers (DB-43).
+//! Handlers for `/api/balancers`, which manage the cluster's database balancers (DB-43).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -57,7 +57,7 @@ fn row(state: &ClusterState, name: &Name, record: &BalancerRecord, reports: &Rep
     }
 }
 
-/// What this node knows of a balancer by itself.
+/// Describes a balancer using only this node's local state.
 fn own(node: &Name, role: &BalancerRoleStatus, databases: Option<BTreeMap<String, String>>) -> types::Balancer {
     let status = role.status.as_ref();
     let runner = types::BalancerNode {
@@ -81,7 +81,7 @@ impl ApiState {
         self.node.components().balancer.views()
     }
 
-    /// All balancers on a control node, elsewhere this node's.
+    /// Lists all balancers on a control node, and only the local balancers on any other node.
     async fn balancers(&self) -> Result<(Vec<types::Balancer>, Vec<String>), Failure> {
         if self.consensus().is_ok() {
             let (state, warnings) = self.state().await?;

@@ -1,4 +1,4 @@
-//! The handlers of `/api/certificates`: the certificates of the ingress, and whether the cluster orders them.
+//! Handlers for `/api/certificates`, which list and renew ingress certificates and turn automatic issuance on or off.
 
 use data_encoding::BASE64;
 use postroad_api::{
@@ -24,7 +24,7 @@ pub(super) const ROUTES: &[Route] = &[
 ];
 
 impl ApiState {
-    /// Every name, from any node.
+    /// Lists the certificates for all names. Works on any node.
     async fn certificate_page(&self, call: &ApiRequest) -> ApiResult {
         if self.consensus().is_ok() {
             return self.certificates().await;
@@ -71,7 +71,7 @@ impl ApiState {
         let host = call.read(endpoint::CERTIFICATE_RENEW)?.name.trim_end_matches('.').to_ascii_lowercase();
         let (state, _) = self.state().await?;
         let status = self.status().await.into_inner();
-        // The cluster's rules know nothing of files, and would accept a request that then has no effect.
+        // The state machine does not know about certificate files, and would accept a request that has no effect.
         let is_unneeded = status.certificates.iter().any(|known| {
             let is_idle = known.next_attempt.is_none() && known.ordered_by.is_none();
             let needs_none = |source| matches!(source, Some(Source::File | Source::Proxy | Source::NoListener));

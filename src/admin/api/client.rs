@@ -1,3 +1,3 @@
-//! The client with which a command calls a node. It lives in [`postroad_client`].
+//! Re-exports the API client, which is defined in [`postroad_client`].
 
 pub use postroad_client::Client;

@@ -1,5 +1,6 @@
-//! The handlers whose connections become streams: a command in or beside a replica, and the push of an image. The
-//! control node writes a command to the audit, and then only passes bytes between its client and the host.
+//! Handlers that upgrade their connection to a stream: running a command in or alongside a replica, and pushing an
+//! image. The control node records a command in the audit log, and then only proxies bytes between the client and the
+//! host.
 
 mod session;
 
@@ -41,14 +42,15 @@ impl ApiState {
             let protocol = CommandStart::PROTOCOL;
             return Err(Failure::usage(format!("this needs a command, and the header Upgrade: {protocol}")));
         };
-        // The tunnel is opened first, so that the audit names no command that could not have run.
+        // Open the tunnel first, so that the audit log never lists a command that could not have run.
         let (node, tunnel) = self.tunnel_to(&start.node).await?;
         self.note_command(&start.workload, node, &start.command).await?;
         self.join(upgrade, Frame::Start(start), tunnel);
         Ok(Output::default())
     }
 
-    /// The workload need not exist yet. The image changes none until a revision names its digest.
+    /// Pushes an image. The workload does not have to exist yet. The image has no effect until a revision uses its
+    /// digest.
     async fn workload_push(&self, call: &ApiRequest) -> ApiResult {
         let ImagePush { node, image } = call.read(endpoint::WORKLOAD_PUSH)?;
         let workload: Name = call.parameter.parse().map_err(|error| Failure::usage(format!("{error}")))?;

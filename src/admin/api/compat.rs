@@ -1,5 +1,5 @@
-//! How the node serves scripts and commands of earlier releases, and reads the pages of nodes of other releases. The
-//! table of old names is in [`postroad_api::compat`].
+//! Compatibility with other releases: serves older scripts and commands, and reads pages from nodes that run a
+//! different release. The table of old names is in [`postroad_api::compat`].
 
 use postroad_actors::control::remote::RemoteResponse;
 pub(crate) use postroad_api::compat::{
@@ -12,7 +12,7 @@ use postroad_host::api::exchange;
 
 use super::ApiResult;
 
-/// A page of another node in the names of this release, whichever it runs.
+/// Fetches a page from a node of any release, and translates it to this release's names.
 pub(super) async fn page<F: Future<Output = Result<RemoteResponse, Refusal>>>(
     address: &str,
     get: impl Fn(String) -> F,

@@ -1,5 +1,5 @@
-//! Conditional requests. An answer has an `ETag`, and a request with that tag in `If-None-Match` gets 304 while nothing
-//! has changed. With `?wait=SECONDS`, some routes wait for a change before they answer.
+//! Conditional requests and long polling. Responses have an `ETag`, and a request with that tag in `If-None-Match` gets
+//! a 304 if nothing changed. With `?wait=SECONDS`, some routes wait for a change before they respond.
 
 use std::{
     hash::{DefaultHasher, Hasher},
@@ -17,18 +17,18 @@ use tokio::time::{Instant, timeout_at};
 
 use super::request::ApiRequest;
 
-/// The longest wait: many proxies close a connection that is silent for a minute.
+/// The maximum wait. Many proxies close a connection that is idle for a minute.
 const WAIT_MAX: Duration = Duration::from_secs(30);
 
-/// Requests that wait at a time. Each holds a connection, and a process has 1,024 by default.
+/// The maximum number of waiting requests. Each holds a connection, and a process may open 1,024 files by default.
 pub(super) const WAITING_MAX: usize = 256;
 
-/// The tags that a client knows.
+/// The client's cached tags, from `If-None-Match`.
 pub(super) fn known(headers: &HeaderMap) -> &str {
     headers.get(header::IF_NONE_MATCH).and_then(|value| value.to_str().ok()).unwrap_or_default()
 }
 
-/// An answer's status and body.
+/// A response's status and body.
 pub(super) type Answered = (StatusCode, Vec<u8>);
 
 /// How long the client wants to wait for a change.
@@ -45,13 +45,13 @@ pub(super) fn wait(call: &ApiRequest) -> Result<Duration, Failure> {
     Ok(WAIT_MAX.min(Duration::from_secs(seconds)))
 }
 
-/// Too many requests wait already.
+/// The error for too many waiting requests.
 pub(super) fn full() -> Failure {
     let message = format!("{WAITING_MAX} requests wait for a change already");
     Failure::new(Kind::Unreachable, "TOO_MANY_WAIT", message).hint("Ask without ?wait=, or another node")
 }
 
-/// Calls `look` again after each `change`, until the answer differs from the `known` tags or the wait is over.
+/// Calls `look` after each `change`, until the response no longer matches the `known` tags or the wait times out.
 pub(super) async fn changed<C: Future<Output = ()>, L: Future<Output = Answered>>(
     known: &str,
     wait: Duration,
@@ -69,14 +69,14 @@ pub(super) async fn changed<C: Future<Output = ()>, L: Future<Output = Answered>
     }
 }
 
-/// The tag of a body. Two releases may give different ones, which costs a client one more answer.
+/// Computes a body's entity tag. It may differ between releases, which only costs the client one full response.
 fn tag(body: &[u8]) -> String {
     let mut hasher = DefaultHasher::new();
     hasher.write(body);
     format!("\"{:016x}\"", hasher.finish())
 }
 
-/// Whether `If-None-Match` names the answer.
+/// Whether `If-None-Match` matches the response.
 fn is_known(known: &str, (status, body): &Answered) -> bool {
     let mut tags = known.split(',').map(|tag| tag.trim().trim_start_matches("W/"));
     *status == StatusCode::OK && !known.is_empty() && {
@@ -85,7 +85,7 @@ fn is_known(known: &str, (status, body): &Answered) -> bool {
     }
 }
 
-/// The response for a client that knows the tags in `known`.
+/// Builds the HTTP response, which is a 304 if it matches one of the `known` tags.
 pub(super) fn response(known: &str, answered: Answered) -> Response {
     let is_known = is_known(known, &answered);
     let (status, body) = answered;

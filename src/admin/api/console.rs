@@ -1,5 +1,5 @@
-//! The handlers of `/api/console`: what the pages of the console show, of this node or of any other. The browser, the
-//! terminal and scripts use them.
+//! Handlers for `/api/console`, which provide the data for the console's pages about this node or any other node. The
+//! web console, the terminal console and scripts all use them.
 
 mod explain;
 mod survey;
@@ -49,7 +49,7 @@ use crate::model::{
     topology,
 };
 
-/// The pages of the fleet; the others are in the file of their subject.
+/// The cluster-wide pages. Other pages are defined in the module for their subject.
 pub(super) const ROUTES: &[Route] = &[
     serve(endpoint::OVERVIEW_PAGE.pattern, &ApiState::overview_page),
     serve(endpoint::STATS_PAGE.pattern, &ApiState::stats_page),
@@ -71,22 +71,22 @@ pub(super) const ROUTES: &[Route] = &[
     serve(endpoint::WORKLOAD_PLAN_OF_LEADER.pattern, &ApiState::workload_plan_of_leader).open_to(OpenTo::ControlNodes),
 ];
 
-/// The greatest age of a status on a page.
+/// How long a status is cached for pages.
 const STATUS_AGE: Duration = Duration::from_millis(900);
 
-/// How long a page waits for the leader; without its answer, it shows what this node knows.
+/// How long a page waits for the leader before it falls back to this node's own view.
 const STATUS_TIMEOUT: Duration = Duration::from_millis(400);
 
-/// How long the first page waits for other nodes; later ones show what arrived in the meantime.
+/// How long a page waits for other nodes. Late responses appear on the next refresh.
 const FLEET_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// Pages of other nodes that are kept, for when they stop answering.
+/// How many pages from other nodes are cached, in case those nodes stop responding.
 const PAGES_MAX: usize = 64;
 
-/// Terms that are kept: some elections, or one night of an unstable group.
+/// How many Raft terms are remembered. This covers a few elections, or one night of an unstable group.
 const TERMS_MAX: usize = 64;
 
-/// The last answers of all nodes, so that no page waits for an unreachable one.
+/// Caches the last response from each node, so that pages never wait for an unreachable node.
 #[derive(Debug, Default)]
 pub(crate) struct FleetCache {
     status: Mutex<Option<(MonotonicTime, Arc<Status>)>>,
@@ -97,29 +97,30 @@ pub(crate) struct FleetCache {
     rows: Mutex<BTreeMap<usize, (MonotonicTime, Rows)>>,
     links: Survey<LinkReport>,
     balancers: Survey<NodeBalancers>,
-    /// The same report from the nodes that have HTTP addresses.
+    /// The same report as `balancers`, from the nodes that have HTTP addresses.
     addresses: Survey<NodeBalancers>,
     /// The rates of this node's own links.
     link_rates: Mutex<RateMeter>,
     usage: usage_cache::UsageCache,
 }
 
-/// Every actor of the node.
+/// One row for each of the node's actors.
 pub(super) type Rows = Arc<[ActorRow]>;
 
-/// The last answer of a node.
+/// A node's last response.
 #[derive(Debug, Default)]
 struct Last {
     stats: Option<(MonotonicTime, NodeStats)>,
     silence: Option<String>,
-    /// Bytes a second that its relay forwarded between its last two reports.
+    /// The bytes per second that its relay forwarded between its last two reports.
     forwards: Option<u64>,
 }
 
-/// Reports that are further apart do not show the present load, and those closer together are too inexact.
+/// The usable interval between two reports, in milliseconds. A longer interval does not reflect the current load, and a
+/// shorter interval is too imprecise.
 const LOAD_APART: std::ops::RangeInclusive<u64> = 500..=30_000;
 
-/// Bytes a second that a relay has forwarded between two reports of its node.
+/// The bytes per second that a relay forwarded between two reports.
 fn forwarded(before: &NodeStats, after: &NodeStats) -> Option<u64> {
     let relay = after.relay.as_ref()?;
     let earlier = before.relay.as_ref()?;
@@ -132,8 +133,8 @@ fn lock<T>(mutex: &Mutex<T>) -> std::sync::MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// A node's part of a page about the whole fleet, or why it is missing. Its size is limited: the node may be
-/// compromised, and the whole page has to fit into one message.
+/// Fetches one node's part of a cluster-wide page, or returns why it is missing. The size is limited because the node
+/// may be compromised, and because the entire page has to fit in one message.
 async fn part_of<T: DeserializeOwned>(service: &ControlService, node: NodeId, path: String) -> Result<T, String> {
     let get = |path| async move {
         let (status, body) = service.get_page(node, path).await?;
@@ -177,7 +178,7 @@ impl FleetCache {
         }
     }
 
-    /// Records the term that a status shows, with its leader and cause, if it is new.
+    /// Records the status's Raft term, with its leader and cause, if the term is new.
     pub(super) fn note_term(&self, status: &Status) {
         let Some(view) = &status.control else { return };
         let leader = view.leader.map(|leader| {
@@ -218,7 +219,7 @@ impl FleetCache {
 }
 
 impl ApiState {
-    /// The page of the node that the query names, if that is another one.
+    /// Fetches the page from the node selected by the query. Returns `None` if that is this node.
     pub(super) async fn page_of_named_node(&self, call: &ApiRequest) -> Result<Option<Output>, Failure> {
         let filters = call.filters();
         let wanted = filters.get("node");
@@ -232,19 +233,19 @@ impl ApiState {
         self.page_of(node, wanted, &format!("{}?{}", call.path, call.query)).await.map(Some)
     }
 
-    /// The page of another node; the last one it sent, if it does not answer now.
+    /// Fetches a page from another node, and falls back to the cached copy if the node does not respond.
     async fn page_of(&self, node: NodeId, name: &str, address: &str) -> ApiResult {
         let now = self.context().now();
         match self.get_page(node, address).await {
             Ok(answer) => {
                 let output = answer?;
-                // A search of a workload's output would fill the cache with large pages that are read once.
+                // Searching a workload's output would fill the cache with large pages that are only read once.
                 if !address.contains("before=") {
                     self.cache.remember(address, now, &output.data);
                 }
                 Ok(output)
             }
-            // The node has answered with a refusal, so an older page must not be shown instead.
+            // The node denied access, so a cached page must not be shown either.
             Err(refusal) if refusal.code == code::NOT_ALLOWED => Err(refusal.into()),
             Err(refusal) => {
                 let reason = refusal.message;
@@ -269,7 +270,7 @@ impl ApiState {
         }
     }
 
-    /// The member with that name. A node that is not a control node asks one.
+    /// Looks up a member by name. Other nodes ask a control node.
     pub(super) async fn node_by_name(&self, name: &str) -> Result<NodeId, Failure> {
         if let Ok(consensus) = self.consensus() {
             return super::node_of(&consensus.state(), name).map(|(node, _)| node);
@@ -289,7 +290,7 @@ impl ApiState {
         })
     }
 
-    /// A status that is a second old at most, or older if the leader does not answer.
+    /// A status that is at most a second old, unless the leader does not respond.
     pub(super) async fn recent_status(&self) -> Arc<Status> {
         let context = self.context();
         let known = lock(&self.cache.status).clone();
@@ -301,7 +302,7 @@ impl ApiState {
         let fresh = if let Ok(found) = timeout(STATUS_TIMEOUT, self.status()).await {
             found.into_inner()
         } else {
-            // What this node knows by itself needs no waiting.
+            // This node's own view is available immediately.
             let rows = self.rows(ROWS_SECONDS);
             let mut own = status::status(self.node.components(), None, &rows, &self.seen);
             NodeNames::new(self.control()).replace_in_status(&mut own);
@@ -329,7 +330,7 @@ impl ApiState {
         NodeStats { failing_relays: failing.into_iter().collect(), ..stats }
     }
 
-    /// Every actor as a row, at most a second old, so that several readers cost the node no more than one.
+    /// One row per actor, cached for up to a second so that several readers cost no more than one.
     pub(super) fn rows(&self, window: usize) -> Rows {
         let now = self.context().now();
         let mut kept = lock(&self.cache.rows);
@@ -337,7 +338,7 @@ impl ApiState {
             Some((at, rows)) if now.duration_since(*at) < STATUS_AGE => Arc::clone(rows),
             _ => {
                 let rows: Rows = self.context().registry.rows(window).into();
-                // One list for each window, of which there are three.
+                // Cache one list per time window. There are only three windows.
                 kept.insert(window, (now, Arc::clone(&rows)));
                 rows
             }
@@ -358,7 +359,8 @@ impl ApiState {
         })
     }
 
-    /// A page from any control node that answers, for other nodes; nothing if none does.
+    /// Fetches a page from the first control node that responds, or returns `None`. Used by nodes that are not control
+    /// nodes.
     pub(super) async fn of_control(&self, address: &str) -> Option<ApiResult> {
         for control in self.control().connections().into_keys() {
             if let Ok(answer) = self.get_page(control, address).await {
@@ -368,7 +370,7 @@ impl ApiState {
         None
     }
 
-    /// The overview from any control node that answers, for other nodes.
+    /// Fetches the overview from the first control node that responds. Used by nodes that are not control nodes.
     async fn fleet_by_control(&self) -> Result<Overview, Refusal> {
         let mut last = Refusal::new(code::CONTROL_UNREACHABLE, "no control node is connected", "");
         for control in self.control().connections().into_keys() {
@@ -453,8 +455,8 @@ impl ApiState {
         page
     }
 
-    /// Asks every node for its stats, if that was not done lately. Waits for those that answer at once; later answers
-    /// are on the next page.
+    /// Requests stats from every node, unless that was done recently. Only waits for fast responses. Slower responses
+    /// appear on the next refresh.
     pub(super) async fn hear_all(&self) {
         let Ok(mut polled) = self.cache.polled.try_lock() else { return };
         let now = self.context().now();
@@ -489,7 +491,7 @@ impl ApiState {
                 core.cache.note(node, core.context().now(), said);
             }
         };
-        // The others continue beside the page, each with its own timeout.
+        // The remaining requests continue in the background, each with its own timeout.
         let mut collecting = tokio::spawn(collect);
         let _ = timeout(FLEET_TIMEOUT, &mut collecting).await;
     }

@@ -1,5 +1,5 @@
-//! The handlers of `/api/control`: the members of the control plane. Changes are made by the leader, so they are
-//! forwarded there.
+//! Handlers for `/api/control`, which manage control plane membership. Only the leader can make these changes, so other
+//! nodes forward them.
 
 use std::time::Duration;
 
@@ -33,24 +33,24 @@ pub(super) const ROUTES: &[Route] = &[
     serve(endpoint::VOTER_REMOVE.pattern, &ApiState::voter_remove),
 ];
 
-/// How long a change is retried during an election or while a new member still receives the log.
+/// How long a change is retried during an election, or while a new member is catching up on the log.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// How long the leader itself retries a change that another node has forwarded; that node asks again.
+/// How long the leader retries a forwarded change. The forwarding node retries on its own after that.
 const FORWARDED_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// The pause between two tries.
+/// The delay between attempts.
 const PAUSE: Duration = Duration::from_millis(250);
 
-/// How long the leader may take to answer a forwarded request: a change is committed within
-/// [`RAFT_CHANGE_TIMEOUT`](postroad_cluster::limits::RAFT_CHANGE_TIMEOUT), twice for a removal.
+/// The timeout for a request forwarded to the leader. A change commits within
+/// [`RAFT_CHANGE_TIMEOUT`](postroad_cluster::limits::RAFT_CHANGE_TIMEOUT), and a removal takes twice that.
 const FORWARD_TIMEOUT: Duration = Duration::from_secs(35);
 
-/// Refusals that end by themselves within seconds.
+/// Transient errors that resolve within seconds.
 const PASSING: [Code; 4] =
     [code::NO_LEADER, code::CONTROL_NOT_A_MEMBER, code::CONTROL_LEARNER_BEHIND, code::CONTROL_CHANGE_IN_PROGRESS];
 
-/// A change of the members.
+/// A membership change.
 #[derive(Clone, Copy)]
 pub(super) enum Change {
     Promote(NodeId),
@@ -67,8 +67,9 @@ impl ApiState {
         Ok(data(status.control()))
     }
 
-    /// Gives this node a vote. Before that the authority has to certify its keys: the first request returns them, and the
-    /// command, which alone opens the authority, sends the certificate with the second one.
+    /// Promotes this node to a voter. The authority must certify its keys first, so this takes two requests. The first
+    /// returns the keys. The command, which is the only code that opens the authority, sends the certificate in the
+    /// second.
     async fn control_promote(&self, call: &ApiRequest) -> ApiResult {
         if call.forwarded {
             return Err(Failure::usage("a control node must be promoted on its own host"));
@@ -105,7 +106,7 @@ impl ApiState {
         types::Promoted { node, id, certified: false, voted: false, to_certify: None }
     }
 
-    /// A node is promoted on its own host, since the keys that the authority certifies never leave theirs.
+    /// A node must be promoted on its own host, because the keys that the authority certifies never leave that host.
     fn check_promotes_itself(&self, wanted: &str) -> Result<(), Failure> {
         let me = self.context();
         let group = self.control().group();
@@ -135,7 +136,7 @@ impl ApiState {
             .hint(format!("On {shown}: postroad control promote {shown} --authority FILE")))
     }
 
-    /// Waits until the log has reached this node: one that was just certified knows no nodes yet, not even itself.
+    /// Waits until this node has received the log. A newly certified node does not know any nodes yet, not even itself.
     async fn learned(&self) -> Result<(), Failure> {
         let me = self.context().me;
         let deadline = Instant::now() + CHANGE_TIMEOUT;
@@ -187,12 +188,12 @@ impl ApiState {
         Ok(data(json!({ "node": record.name, "id": node })))
     }
 
-    /// Removes a control node from the group and the cluster.
+    /// Removes a control node from the Raft group and from the cluster.
     pub(super) async fn remove_control(&self, call: &ApiRequest, node: NodeId) -> Result<(), Failure> {
         self.remove_by(call, node, Change::Remove(node)).await
     }
 
-    /// The same, whatever links and workloads depend on the node.
+    /// Like [`Self::remove_control`], even if links or workloads depend on the node.
     pub(super) async fn remove_control_forced(&self, call: &ApiRequest, node: NodeId) -> Result<(), Failure> {
         self.remove_by(call, node, Change::RemoveForced(node)).await
     }
@@ -213,7 +214,7 @@ impl ApiState {
         Ok(endpoint::CONTROL_STEP_DOWN.answer(&types::SteppedDown { before: name(before), leader: name(after) }))
     }
 
-    /// Makes a change here if this node leads, and otherwise through the leader of the moment.
+    /// Applies a change locally if this node is the leader, and otherwise forwards it to the current leader.
     pub(super) async fn change(&self, call: &ApiRequest, change: Change) -> Result<(), Failure> {
         let deadline = Instant::now() + if call.forwarded { FORWARDED_TIMEOUT } else { CHANGE_TIMEOUT };
         loop {
@@ -253,9 +254,11 @@ impl ApiState {
         changed.map_err(changing)
     }
 
-    /// Removes a control node, on the leader. Its vote is taken first, since that is the only step that the Raft group
-    /// may refuse. Then the node is removed from the cluster, so that the leader does not add it to the group again.
-    /// Last, it is removed as a learner.
+    /// Removes a control node. Runs on the leader, in this order:
+    ///
+    /// 1. Demote the node, because that is the only step that the Raft group may reject.
+    /// 2. Remove it from the cluster, so that the leader does not add it back to the group.
+    /// 3. Remove it as a learner.
     async fn remove_here(&self, node: NodeId, action: Action) -> Result<(), Failure> {
         let consensus = self.consensus()?;
         let mut trial = (*consensus.state()).clone();
@@ -277,7 +280,7 @@ impl ApiState {
 
     async fn carry(&self, leader: NodeId, change: Change) -> Result<(), Failure> {
         let state = self.consensus()?.state();
-        // The leader goes by the id in the query. One of release 0.1.0 reads the path alone, and looks for a name first.
+        // The leader uses the ID in the query. A 0.1.0 leader only reads the path, and tries it as a name first.
         let about = |prefix: &str, node: NodeId| {
             let (_, record) = node_by_id(&state, node)?;
             Ok::<_, Failure>(format!("{prefix}/{}?id={}", record.name, node.0))
@@ -305,7 +308,7 @@ impl ApiState {
     }
 }
 
-/// The node that a call is about. `older_send_ids` says that release 0.1.0 forwards this call with an id in its path.
+/// The node that a request refers to. `older_send_ids` means that 0.1.0 forwards this request with an ID in the path.
 fn subject<'a>(
     state: &'a ClusterState,
     call: &ApiRequest,
@@ -325,8 +328,8 @@ fn node_by_id(state: &ClusterState, node: NodeId) -> Result<(NodeId, &NodeRecord
     })
 }
 
-/// Whether a failure to remove this node says that it is removed: the leader closes the connection of a removed node,
-/// often before it has answered.
+/// Whether an error from removing this node means that the removal succeeded. The leader closes a removed node's
+/// connection, often before it has responded.
 pub(super) fn says_removed(failure: &Failure) -> bool {
     [code::NODE_UNKNOWN, code::CERTIFICATE_REVOKED].contains(&Code::from_word(&failure.code))
 }

@@ -1,6 +1,6 @@
-//! Restricts a connection to what a deploy key may do: give its workloads new images, follow the rollout, roll it back,
-//! and read their output. Whatever is not named here is refused, so a new route is closed to keys until somebody opens
-//! it.
+//! Restricts a connection to what a deploy key may do: deploy new images to its workloads, follow the rollout, roll it
+//! back, and read the workloads' output. This is an allowlist, so deploy keys cannot use a new route until it is added
+//! here.
 
 mod rules;
 
@@ -31,7 +31,7 @@ use super::{
 pub(super) const ROUTES: &[Route] =
     &[serve(endpoint::CONNECTION_LIMIT.pattern, &ApiState::connection_limit).open_to(OpenTo::ThisHost)];
 
-/// What a key may ask about its own workloads. None of them changes anything.
+/// The read-only routes that a key may use for its own workloads.
 const OF_A_WORKLOAD: [Pattern; 6] = [
     endpoint::WORKLOAD_SHOW.pattern,
     endpoint::WORKLOAD_OUTPUT.pattern,
@@ -41,7 +41,8 @@ const OF_A_WORKLOAD: [Pattern; 6] = [
     endpoint::WORKLOAD_COMPARE.pattern,
 ];
 
-/// What a deploy has to know of the hosts. A job is found only by the random id that its caller has got.
+/// The routes that a deploy needs for information about hosts. A job can only be found by the random ID that its caller
+/// received.
 const OF_THE_HOSTS: [Pattern; 3] =
     [endpoint::ENGINE_LIST.pattern, endpoint::HOST_LIST.pattern, endpoint::JOB_FOLLOW.pattern];
 
@@ -73,7 +74,7 @@ impl ApiState {
         Ok(data(key))
     }
 
-    /// Refuses a request that the connection's key does not allow, and writes a change that it allows to the audit.
+    /// Rejects a request that the connection's key does not allow. Records allowed changes in the audit log.
     pub(super) async fn check_key(&self, call: &mut ApiRequest, route: Option<Pattern>) -> Result<(), Failure> {
         let Some(key) = &call.caller.0.get().cloned() else { return Ok(()) };
         let route = route.ok_or_else(|| out_of_bounds(key))?;
@@ -106,7 +107,7 @@ impl ApiState {
         self.propose(note).await.map(drop)
     }
 
-    /// Says what an allowed change does.
+    /// Checks that a change is allowed, and describes it for the audit log.
     async fn check_change(
         &self,
         key: &DeployKey,
@@ -127,7 +128,7 @@ impl ApiState {
                 );
                 return Err(refusal(key, &what, &hint));
             }
-            // The cluster then applies the change only to the version that is judged here.
+            // This ensures that the cluster only applies the change to the version that was checked here.
             if set.changed != record.changed.0 {
                 let message = format!("the workload {name} was changed meanwhile");
                 return Err(Failure::refused(code::WORKLOAD_CHANGED.as_str(), message).hint("Run the command again"));
@@ -141,7 +142,7 @@ impl ApiState {
                 let hint = format!("See its revisions: postroad workload history {name}");
                 return Err(Failure::refused(code::WORKLOAD_NO_PROVEN_REVISION.as_str(), message).hint(hint));
             };
-            // Another revision may be the default by the time the request is carried out.
+            // Pin the revision, because the default may change before the request is executed.
             call.body = json!(WorkloadRollback { revision: number }).to_string().into_bytes();
             (
                 present.clone().with(revision.template.clone()),
@@ -178,7 +179,7 @@ impl ApiState {
         Ok(what + &rules::new_images(&present, &wanted))
     }
 
-    /// How a workload reaches beyond its containers, if it does. What cannot be read counts as access.
+    /// Describes a workload's access to its host, if it has any. An unreadable definition counts as access.
     async fn host_access(&self, state: &ClusterState, spec: &WorkloadSpec) -> Option<String> {
         let Some(containers) = &spec.containers else { return Some("it is a process of the host".to_owned()) };
         if let Some(access) = rules::recorded_access(containers) {

@@ -1,5 +1,5 @@
-//! The API of a node whose workers keep failing, as on a full disk. The supervisor holds the socket open, so a command
-//! would wait for its timeout and learn nothing.
+//! Responds to API requests on a node whose workers keep failing, for example because the disk is full. The supervisor
+//! keeps the socket open, so a command would otherwise time out without learning why.
 
 use std::{future::ready, path::Path, time::Duration};
 
@@ -24,34 +24,34 @@ use tokio::time::{sleep, timeout};
 
 use super::conditional;
 
-/// So many workers must have ended before this one. After three the supervisor returns to the previous program, and
-/// until then a command is better off waiting for it.
+/// How many workers must have exited before this one. After three exits, the supervisor rolls back to the previous
+/// binary, and until then a command is better off waiting.
 const EXITS_MIN: usize = 3;
 
-/// It holds that many exits even at the supervisor's longest pause of 15 s.
+/// Long enough to contain that many exits, even at the supervisor's maximum backoff of 15 s.
 const EXITS_WINDOW: Duration = Duration::from_mins(1);
 
-/// How long connections are accepted. Those that matter are waiting already.
+/// How long to accept connections. The connections that matter are already in the backlog.
 const ACCEPT_TIME: Duration = Duration::from_millis(100);
 
-/// The most that slow clients may delay the next worker.
+/// The longest that slow clients may delay the next worker.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Tells the commands that wait at the socket why this worker ends, unless the next one is likely to serve them.
+/// Tells the commands waiting on the socket why this worker is exiting, unless the next worker is likely to serve them.
 pub async fn answer_waiting_commands(path: &Path, cause: &Failure) {
-    // No worker follows one that was refused, and the supervisor's exit ends the wait.
+    // The supervisor does not restart a worker after this kind of error, and its own exit ends the wait.
     if cause.kind == Kind::Refused {
         return;
     }
     if !worker::report().is_some_and(|report| keeps_failing(&report, format::now())) {
         return;
     }
-    // Without the socket the commands wait on, and the log still has the cause.
+    // Without the socket, the commands keep waiting. The cause is still in the log.
     let Ok(Some(listener)) = socket::claim(path) else { return };
     let reason = cause.message.lines().next().unwrap_or_default();
     let failure = Failure::failed("NODE_FAILED", format!("the node's worker keeps failing: {reason}"))
         .hint("Remove the cause on the node's host. The node then starts by itself within 15 s");
-    // The body is read, because a client that is still sending would not get to the answer.
+    // Read the body, because a client that is still sending would not receive the response.
     let app = Router::new().fallback(move |uri: Uri, _body: Bytes| ready(answer(&uri, &failure)));
     let server = axum::serve(listener, app).with_graceful_shutdown(sleep(ACCEPT_TIME));
     let _ = timeout(ANSWER_TIMEOUT, server).await;
@@ -64,7 +64,7 @@ fn keeps_failing(report: &Report, now: WallTime) -> bool {
 }
 
 fn answer(uri: &Uri, failure: &Failure) -> Response {
-    // `postroad connect` takes an error here for a node of an earlier release, and would not try another host.
+    // `postroad connect` treats an error here as a node of an older release, and would not try another host.
     let (status, envelope) = if uri.path() == endpoint::CONTACT_PAGE.request().call.address() {
         (StatusCode::OK, endpoint::CONTACT_PAGE.answer(&Contact::Silent).envelope())
     } else {

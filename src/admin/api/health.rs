@@ -1,4 +1,4 @@
-//! The handlers of `/api/health`: the servers, their routes and what the vote says of them.
+//! Handlers for `/api/health`: health-checked servers, their routes, and the results of the health votes.
 
 mod routes;
 mod servers;
@@ -34,7 +34,7 @@ pub(super) const ROUTES: &[Route] = &[
 ];
 
 impl ApiState {
-    /// The servers as the leader judges them, from any node. `past=1` adds what was wrong earlier.
+    /// Returns the leader's verdicts on the servers. Works on any node. `past=1` adds past incidents.
     async fn health_page(&self, call: &ApiRequest) -> ApiResult {
         let with_past = call.filters().get("past") == "1";
         let Ok(consensus) = self.consensus() else {
@@ -58,8 +58,8 @@ impl ApiState {
         Ok(page.warn([warning.to_owned()]))
     }
 
-    /// Adds the age of stale verdicts to an answer. A finer unit than seconds would give each answer a new `ETag`, so
-    /// that no client could wait for a change.
+    /// Adds the age of stale verdicts to a response. The unit is seconds, because a finer unit would give every
+    /// response a new `ETag` and break long polling.
     fn mark_if_stale(&self, mut output: Output) -> Output {
         if let Some((age, warning)) = self.node.components().health.staleness() {
             output.data["stale_seconds"] = age.as_secs().into();
@@ -68,7 +68,7 @@ impl ApiState {
         output
     }
 
-    /// Answers another control node with the leader's verdicts on the servers, if this node leads.
+    /// Returns the verdicts to another control node, if this node is the leader.
     async fn judged_health(&self, call: &ApiRequest) -> ApiResult {
         let mesh = self.judged(call.filters().get("past") == "1");
         mesh.map(|mesh| self.mark_if_stale(endpoint::JUDGED_HEALTH.answer(&mesh)))
@@ -96,7 +96,7 @@ impl ApiState {
         }
     }
 
-    /// The verdict on each server, on control nodes.
+    /// The verdict on each server. Empty unless this is a control node.
     pub(super) fn verdicts(&self) -> BTreeMap<Name, Option<Verdict>> {
         let Ok(consensus) = self.consensus() else { return BTreeMap::new() };
         let verdict = |record: &ServerRecord| record.verdict.as_ref().map(|verdict| verdict.verdict);

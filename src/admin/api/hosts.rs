@@ -1,4 +1,5 @@
-//! The handlers of `/api/hosts`: what a command needs to choose the nodes that run a workload, and that serve its URL.
+//! Handlers for `/api/hosts`, which provide what a command needs to choose the nodes that run a workload and serve its
+//! URL.
 
 use futures_util::{StreamExt as _, stream};
 use postroad_api::{
@@ -22,7 +23,7 @@ pub(super) const ROUTES: &[Route] = &[
     serve(endpoint::INGRESS_PAGE.pattern, &ApiState::ingress_page),
 ];
 
-/// How many nodes are asked at once. A control node allows only a few concurrent requests to other nodes.
+/// How many nodes are queried concurrently. A control node allows only a few concurrent requests to other nodes.
 const NODES_AT_ONCE: usize = 8;
 
 fn last_owner(state: &ClusterState, workload: &str) -> Option<LastOwner> {
@@ -31,7 +32,7 @@ fn last_owner(state: &ClusterState, workload: &str) -> Option<LastOwner> {
 }
 
 impl ApiState {
-    /// No report says whether a node is an ingress, so with `ingress=asked` each node that is alive is asked.
+    /// Lists the hosts. Reports do not include whether a node is an ingress, so `ingress=asked` queries each live node.
     async fn host_list(&self, call: &ApiRequest) -> ApiResult {
         let (state, warnings) = self.state().await?;
         let Some(facts) = self.settled_facts().await else {
@@ -59,7 +60,7 @@ impl ApiState {
                 host.ingress = answer;
             }
         }
-        // A deploy key may read this page, and adds no workload.
+        // A deploy key may read this page, but cannot add workloads, so it does not need the last owner.
         let has_key = call.caller.0.get().is_some();
         let last_owner = if has_key { None } else { last_owner(&state, call.filters().get("workload")) };
         let page = HostPage { hosts, has_authority: state.certificates.authority.is_some(), last_owner };
@@ -76,7 +77,7 @@ impl ApiState {
         }
         let (status, body) = service.get_page(node, endpoint::INGRESS_PAGE.pattern.path_with("")).await.ok()?;
         let mut setup: IngressSetup = serde_json::from_value(exchange::parse(status, &body).ok()?.data).ok()?;
-        // A node has one port with TLS and one without, whatever it says.
+        // Do not trust the node's list: it can only have one port with TLS and one without.
         setup.listeners.truncate(2);
         Some(setup)
     }

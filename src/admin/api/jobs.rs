@@ -1,7 +1,7 @@
-//! The handlers of `/api/engines` and `/api/jobs`, by which a control node runs jobs on the container engine of a host.
+//! Handlers for `/api/engines` and `/api/jobs`, which let a control node run jobs on a host's container engine.
 //!
-//! A job can take longer than any request, and a request can reach its host once through each control node. So a job
-//! has an id, runs once, and is asked for again until it is done.
+//! A job can outlast any request timeout, and the same request can reach the host through several control nodes. Each
+//! job therefore has an ID, runs only once, and is polled until it is done.
 
 mod table;
 
@@ -51,7 +51,7 @@ pub(super) const ROUTES: &[Route] = &[
     serve(endpoint::JOB_HERE.pattern, &ApiState::job_here).open_to(OpenTo::ControlNodes),
 ];
 
-/// How long a host holds a request for a job that still runs. The answer must be back within the caller's timeout.
+/// How long a host holds a long poll for a running job. The response must arrive within the caller's timeout.
 const HELD_MAX: Duration = Duration::from_secs(REMOTE_ACTION_TIMEOUT.as_secs() / 2);
 
 impl ApiState {
@@ -71,7 +71,7 @@ impl ApiState {
         let hosts = state.nodes.iter().filter_map(|(id, record)| {
             let engine = match facts.reports.get(id).map(|report| &report.workloads) {
                 Some(report) => report.engine.clone().filter(|_| report.is_host)?,
-                // It has been silent since the election, so nobody may say that it has no engine.
+                // The node has not reported since the election, so we cannot claim that it has no engine.
                 None => EngineReport::default(),
             };
             let problem = if facts.hears(*id) { engine.problem } else { Some("its node is unreachable".to_owned()) };
@@ -83,7 +83,7 @@ impl ApiState {
         Ok(endpoint::ENGINE_LIST.answer(&EnginePage { hosts: hosts.collect(), relays }).warn(warnings))
     }
 
-    /// Gives a host a job. A command in a replica is in the audit before it runs.
+    /// Starts a job on a host. A command in a replica is recorded in the audit log before it runs.
     async fn job_begin(&self, call: &ApiRequest) -> ApiResult {
         let JobRequest { node, task } = call.read(endpoint::JOB_BEGIN)?;
         let (state, _) = self.state().await?;
@@ -104,7 +104,7 @@ impl ApiState {
         }
         let id = format!("{:016x}", self.context().entropy.next_u64());
         match self.ask_host(node, JobCall { id: id.clone(), task: Some(task) }).await {
-            // The host may have begun the job, and the command finds that out when it asks again.
+            // The host may have started the job. The command finds out on its next poll.
             Err(failure) if failure.code == code::NODE_SILENT.as_str() => {
                 Ok(endpoint::JOB_BEGIN.answer(&Job { id, is_done: false, result: Value::Null }))
             }
@@ -112,13 +112,13 @@ impl ApiState {
         }
     }
 
-    /// Writes a command to the audit.
+    /// Records a command in the audit log.
     pub(super) async fn note_command(&self, workload: &Name, node: NodeId, command: &[String]) -> Result<(), Failure> {
         let note = WorkloadAction::Exec { name: workload.clone(), node, command: audit_line(command) };
         self.propose(Action::Capability(note.into())).await.map(drop)
     }
 
-    /// `node=` names the job's host.
+    /// Polls a job. The `node` query parameter selects its host.
     async fn job_follow(&self, call: &ApiRequest) -> ApiResult {
         let (node, _) = node_of(&self.consensus()?.state(), call.filters().get("node"))?;
         secrets::require_level_2(self.control()).await?;
@@ -157,7 +157,7 @@ impl ApiState {
                 let finding = engine?.find_image(reference);
                 Box::pin(async move {
                     finding.await.map(|found| json!(found)).map_err(|error| match error.kind {
-                        // The name is wrong, and the engine is well.
+                        // The image name is invalid. The engine itself is fine.
                         EngineErrorKind::Refused => not_pinned(error),
                         _ => engine_failed(error),
                     })
@@ -240,7 +240,7 @@ fn not_pinned(error: EngineError) -> Failure {
         .hint("Check the image's name, or build or pull it on a host of the workload")
 }
 
-/// A command as one line of the audit. A line that had to be cut says so.
+/// Formats a command as one audit log line, with a marker if it was truncated.
 fn audit_line(command: &[String]) -> String {
     const CUT: &str = " [cut]";
     let is_plain = |word: &str| !word.is_empty() && !word.contains([' ', '"', '\\']) && printable(word) == word;

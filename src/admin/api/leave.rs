@@ -1,4 +1,4 @@
-//! The handler of `/api/leave`: this node removes itself from the cluster and stops.
+//! The handler for `/api/leave`, which removes this node from the cluster and stops it.
 
 use postroad_actors::control::client::propose_own;
 use postroad_api::endpoint;
@@ -15,7 +15,7 @@ use super::{
     request::{ApiRequest, OpenTo, Route, data, serve},
 };
 
-/// The route. A node leaves by its own command line only.
+/// A node can only be told to leave from its own host.
 pub(super) const ROUTES: &[Route] = &[serve(endpoint::LEAVE.pattern, &ApiState::leave).open_to(OpenTo::ThisHost)];
 
 impl ApiState {
@@ -30,7 +30,7 @@ impl ApiState {
         };
         match left {
             Ok(()) => {}
-            // Removed by somebody else, or our first answer was lost: it is done either way.
+            // Someone else removed the node, or the first response was lost. Either way, the node has left.
             Err(failure) if says_removed(&failure) => {}
             Err(failure) => return Err(failure),
         }
@@ -38,7 +38,8 @@ impl ApiState {
         Ok(data(json!({ "cluster": context.cluster, "node": context.name, "id": context.me })))
     }
 
-    /// A node that has left can hand nothing over, so its replicas would be missed for as long as after a crash.
+    /// Fails if replicas are running. A node that has left cannot hand them over, so their downtime would be as long as
+    /// after a crash.
     fn check_no_replicas(&self) -> Result<(), Refusal> {
         let own = self.node.components().workload.own();
         let Some((workload, _)) = own.iter().find(|(_, usage)| usage.is_some()) else { return Ok(()) };
@@ -50,7 +51,7 @@ impl ApiState {
         ))
     }
 
-    /// A node asks for its own removal; any control node that it reaches forwards that to the leader.
+    /// Requests this node's own removal. Any reachable control node forwards the request to the leader.
     async fn leave_as_node(&self) -> Result<(), Failure> {
         let action = Action::NodeRemove { node: self.context().me };
         propose_own(self.control(), action).await.map_err(|refusal| {

@@ -1,4 +1,4 @@
-//! The handlers of `/api/links`.
+//! Handlers for `/api/links`, which list, add, change, remove and test links.
 
 mod behind;
 
@@ -32,11 +32,11 @@ pub(super) const ROUTES: &[Route] = &[
     serve(endpoint::LINK_SET.pattern, &ApiState::link_set),
     serve(endpoint::LINK_REMOVE.pattern, &ApiState::link_remove),
     serve(endpoint::LINK_RETARGET.pattern, &ApiState::link_retarget),
-    // Only this host may ask for a test, because a test can drop packets of this node.
+    // Only local callers may run a test, because a test can drop this node's packets.
     serve(endpoint::LINK_TEST.pattern, &ApiState::link_test).open_to(OpenTo::ThisHost),
 ];
 
-/// A link of the cluster's state, as the API shows it.
+/// Converts a link in the cluster state to its API type.
 fn to_api_link(state: &ClusterState, id: LinkId, record: &LinkRecord) -> types::Link {
     let spec = &record.spec;
     let mut from = Vec::new();
@@ -55,7 +55,7 @@ fn to_api_link(state: &ClusterState, id: LinkId, record: &LinkRecord) -> types::
     }
 }
 
-/// A node's name, or its number if the state does not have it.
+/// A node's name, or its ID if the node is not in the state.
 fn node_name(state: &ClusterState, node: NodeId) -> String {
     match state.nodes.get(&node) {
         Some(record) => record.name.to_string(),
@@ -64,7 +64,7 @@ fn node_name(state: &ClusterState, node: NodeId) -> String {
 }
 
 impl ApiState {
-    /// The links that this node knows, and warnings. A control node knows all links, and any other node only its own.
+    /// Lists the known links, with warnings. A control node knows all links, and other nodes only know their own.
     async fn links(&self) -> Result<(Vec<types::Link>, Vec<String>), Failure> {
         if self.consensus().is_err() {
             let warning = "these are only this node's links; run the command on a control node to see all";
@@ -75,7 +75,7 @@ impl ApiState {
         Ok((links, warnings))
     }
 
-    /// One of the links that this node knows, and warnings.
+    /// Looks up one of the known links, and returns it with warnings.
     async fn find_link(&self, name: &str) -> Result<(types::Link, Vec<String>), Failure> {
         if self.consensus().is_ok() {
             let (state, warnings) = self.state().await?;
@@ -89,7 +89,7 @@ impl ApiState {
         }
     }
 
-    /// The links in this node's snapshot, without those that the cluster makes for workloads.
+    /// The links in this node's snapshot, excluding the internal links that the cluster creates for workloads.
     fn own_links(&self) -> Vec<types::Link> {
         let context = self.context();
         let Some(snapshot) = context.snapshot() else { return Vec::new() };
@@ -197,7 +197,8 @@ impl ApiState {
         Ok(endpoint::LINK_SET.answer(&result).warn(warnings).warn(outdated))
     }
 
-    /// Changes the target's address. The link gets a new generation, and the flows of the old one end (RP-31, RP-35).
+    /// Changes the target's address. The link gets a new generation, which closes the old generation's flows (RP-31,
+    /// RP-35).
     async fn link_retarget(&self, call: &ApiRequest) -> ApiResult {
         let wanted = call.read(endpoint::LINK_RETARGET)?;
         let name = call.parameter.as_str();
@@ -222,7 +223,7 @@ impl ApiState {
     }
 }
 
-/// Turns the consumers' names into node numbers. Also returns a warning if `localhost` has to do without `::1`.
+/// Resolves the consumers' names to node IDs. Also returns a warning if `localhost` cannot include `::1`.
 fn resolve_consumers(
     state: &ClusterState,
     from: BTreeMap<String, String>,
@@ -267,7 +268,7 @@ fn action_for(link: LinkId, before: &LinkSpec, change: LinkChange) -> Action {
     }
 }
 
-/// A link after its change. It is found by its id, because its name may belong to a new link by then.
+/// Returns a link after a change. Looks it up by ID, because its name may belong to a new link by then.
 fn changed_link(state: &ClusterState, id: LinkId, name: &str) -> Result<types::Link, Failure> {
     match state.links.get(&id) {
         Some(record) => Ok(to_api_link(state, id, record)),
@@ -276,7 +277,7 @@ fn changed_link(state: &ClusterState, id: LinkId, name: &str) -> Result<types::L
 }
 
 impl ApiState {
-    /// Measures a link for which this node listens.
+    /// Measures a link on which this node is a consumer.
     async fn link_test(&self, call: &ApiRequest) -> ApiResult {
         let wanted = call.read(endpoint::LINK_TEST)?;
         let name = call.parameter.as_str();

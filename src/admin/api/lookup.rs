@@ -1,4 +1,4 @@
-//! Looks up a node or a link by its name, or by its id where an id cannot be mistaken for a name.
+//! Looks up a node or a link by name, or by ID if the ID cannot be mistaken for a name.
 
 use std::{collections::BTreeMap, fmt::Display};
 
@@ -11,14 +11,14 @@ use postroad_host::output::errors::Failure;
 
 use super::unknown;
 
-/// What differs between the kinds of record that have both a name and an id.
+/// Describes a kind of record that has both a name and an ID.
 struct Kind<Record> {
     /// The kind's name in messages, which is also its command.
     noun: &'static str,
-    /// The code of the failure when nothing is found.
+    /// The error code if nothing is found.
     code: &'static str,
     name: fn(&Record) -> &Name,
-    /// Whether the audit shows that a name was in use. It is asked only about names that no record has.
+    /// Whether the audit log shows that a name was in use. It is only called for names that no current record has.
     was_removed: fn(&ClusterState, &str) -> bool,
 }
 
@@ -32,12 +32,12 @@ const LINK: Kind<LinkRecord> = Kind {
     was_removed: ClusterState::has_lately_had_link,
 };
 
-/// The node of a name, or of an id such as `n3`.
+/// Looks up a node by name, or by an ID such as `n3`.
 pub(super) fn node_of<'a>(state: &'a ClusterState, text: &str) -> Result<(NodeId, &'a NodeRecord), Failure> {
     find(&NODE, state, &state.nodes, text)
 }
 
-/// The link of a name, or of an id such as `link-3`.
+/// Looks up a link by name, or by an ID such as `link-3`.
 pub(super) fn link_of<'a>(state: &'a ClusterState, text: &str) -> Result<(LinkId, &'a LinkRecord), Failure> {
     find(&LINK, state, &state.links, text)
 }
@@ -50,7 +50,7 @@ fn find<'a, Id: Copy + Display, Record>(
 ) -> Result<(Id, &'a Record), Failure> {
     let Kind { noun, code, name, was_removed } = *kind;
     let candidates = records.iter().map(|(id, record)| (*id, name(record).as_str(), (*id, record)));
-    // A command that is repeated after it has removed the node named `n1` must not remove the node with that id.
+    // Repeating a command that removed the node named `n1` must not remove the node with that ID.
     if let Some((id, record)) = pick(text, candidates)
         && (name(record).as_str() == text || !was_removed(state, text))
     {
@@ -65,7 +65,7 @@ fn find<'a, Id: Copy + Display, Record>(
             Failure::not_found(code, message).hint(format!("The {noun} with that id is named {}", name(record)))
         );
     }
-    // No similar name is suggested for a removed one, since that would invite the same command for another record.
+    // Do not suggest a similar name for a removed record. That would invite running the command on the wrong record.
     if was_removed(state, text) {
         let message = format!("there is no {noun} {text:?}, because it was removed");
         return Err(Failure::not_found(code, message).hint("See when, and by whom: postroad audit"));

@@ -1,4 +1,4 @@
-//! The handlers of `/api/media` and `/api/console/media`: the versions of the media table, and what the agent knows.
+//! Handlers for `/api/media` and `/api/console/media`: the versions of the media table, and the media agent's status.
 
 use postroad_api::{
     endpoint,
@@ -33,7 +33,8 @@ pub(super) const ROUTES: &[Route] = &[
 ];
 
 impl ApiState {
-    /// What the agent knows, from any node. Without a leader, what this node's balancer knows: that is when it refuses.
+    /// Returns the agent's status. Works on any node. Without a leader, it falls back to the local balancer's status,
+    /// because that is when the balancer rejects requests.
     async fn media_page(&self, call: &ApiRequest) -> ApiResult {
         let media = &self.node.components().media;
         let context = self.context();
@@ -57,7 +58,7 @@ impl ApiState {
             .warn([format!("no leader answers, so this is only what the balancer on {} knows", context.name)]))
     }
 
-    /// Answers another control node with the agent's status, if this node leads.
+    /// Returns the agent's status to another control node, if this node is the leader.
     async fn agent_status(&self, _: &ApiRequest) -> ApiResult {
         let status = self.node.components().media.agent_status();
         status
@@ -105,8 +106,8 @@ impl ApiState {
     }
 }
 
-/// The tables before and after an action that has left the cluster at `version`. Publishing an unchanged table creates
-/// no version, and then there is no `after`.
+/// The tables before and after an action that left the cluster at `version`. Publishing an unchanged table creates no
+/// version, in which case `after` is `None`.
 fn change(before: &MediaRecords, after: &MediaRecords, version: Version) -> MediaChange {
     if before.tables.contains_key(&version) || !after.tables.contains_key(&version) {
         return MediaChange { before: after.current().map(Into::into), after: None };

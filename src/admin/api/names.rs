@@ -1,7 +1,7 @@
-//! Puts the names of nodes in place of their ids, in sentences for people.
+//! Replaces node IDs with node names in human-readable messages.
 //!
-//! Raft, the transport, relays and certificates know a node only by its id, and their errors are quoted in many places,
-//! also by nodes of earlier releases. So ids are replaced where a sentence leaves the node.
+//! Raft, the transport, relays and certificates only know nodes by ID, and their errors are quoted in many places,
+//! including by nodes of older releases. IDs are therefore replaced at the point where a message leaves the node.
 
 use std::{cell::OnceCell, collections::BTreeMap};
 
@@ -9,7 +9,7 @@ use postroad_actors::{control::ControlContext, status::Status};
 use postroad_cluster::id::{Name, NodeId};
 use postroad_raft::Consensus;
 
-/// The names that a node knows. They are collected only once a sentence has an id, which few have.
+/// The node names known to this node. They are collected lazily, because few messages contain an ID.
 pub(super) struct NodeNames<'a> {
     control: &'a ControlContext,
     names: OnceCell<BTreeMap<NodeId, Name>>,
@@ -20,7 +20,8 @@ impl<'a> NodeNames<'a> {
         Self { control, names: OnceCell::new() }
     }
 
-    /// Replaces the ids in a text. A word that is also in `about` stays, since it is the user's name for something.
+    /// Replaces the IDs in `text`. A word that also appears in `about` is kept, because it is a name chosen by the
+    /// user.
     pub(super) fn replace_ids(&self, text: &mut String, about: &str) {
         let mut words = Vec::new();
         let mut named = Vec::new();
@@ -36,15 +37,15 @@ impl<'a> NodeNames<'a> {
             }
         }
         *text = words.join(" ");
-        // Some sentences have both the name and the id.
+        // Some messages already contain both the name and the ID.
         for name in named {
             *text = text.replace(&format!("{name} ({name})"), name.as_str());
         }
     }
 
-    /// Replaces the ids in those texts of a status that quote a lower layer or another node.
+    /// Replaces the IDs in the parts of a status that quote a lower layer or another node.
     pub(super) fn replace_in_status(&self, status: &mut Status) {
-        // A database balancer has nodes of its own, whose ids its user chooses.
+        // A database balancer has its own database nodes, whose IDs are chosen by the user.
         for problem in status.problems.iter_mut().filter(|problem| !problem.code.starts_with("BALANCER_")) {
             self.replace_ids(&mut problem.message, &problem.subject);
         }
@@ -65,7 +66,7 @@ impl<'a> NodeNames<'a> {
         }
     }
 
-    /// There are none if users have given something a name like an id, because a word could then mean either.
+    /// Collects the names. Returns none if a user named something like an ID, because replacements would be ambiguous.
     fn collect(&self) -> BTreeMap<NodeId, Name> {
         let own = &self.control.node;
         let mut names = BTreeMap::new();

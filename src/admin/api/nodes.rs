@@ -1,4 +1,4 @@
-//! The handlers of `/api/nodes`.
+//! Handlers for `/api/nodes`, which list and remove nodes, and for raising the format level and resetting the time.
 
 use std::collections::BTreeMap;
 
@@ -30,9 +30,9 @@ pub(super) const ROUTES: &[Route] = &[
     serve(endpoint::TIME_RESET.pattern, &ApiState::time_reset).open_to(OpenTo::ThisHost),
 ];
 
-/// What nodes have reported of themselves.
+/// What the nodes have reported about themselves.
 struct Heard {
-    /// What the leader knows, if it was reached.
+    /// The leader's facts, if the leader responded.
     facts: Option<LeaderFacts>,
     releases: BTreeMap<NodeId, Release>,
 }
@@ -64,7 +64,7 @@ impl ApiState {
         let facts = self.facts().await;
         let control = self.control();
         let mut releases = known_releases(control.announced(), facts.as_ref());
-        // An older leader keeps no releases, so each of the other control nodes knows only some.
+        // An older leader does not track releases, so each control node only knows some of them.
         let is_missing =
             |node: &NodeId| !releases.contains_key(node) && facts.as_ref().is_some_and(|facts| facts.hears(*node));
         if state.nodes.keys().any(is_missing) {
@@ -106,15 +106,15 @@ impl ApiState {
             .warn(warnings))
     }
 
-    /// Removes a node whatever depends on it, and answers with what it could read.
+    /// Removes a node regardless of what depends on it, and reports what the node was able to read.
     async fn forced_removal(&self, call: &ApiRequest) -> ApiResult {
         let (state, warnings) = self.state().await?;
         let (node, record) = node_of(&state, &call.parameter)?;
         let action = Action::NodeRemoveForced { node };
-        // A leader of level 1 would take a forwarded request for an ordinary removal.
+        // A level 1 leader would treat a forwarded request as an ordinary removal.
         state.check_level(action.needs_level())?;
         let mut output = endpoint::FORCED_REMOVAL.answer(&state.forced_removal(node));
-        // Below level 4, the removal does not revoke the tokens that a former control node knows, so that is done here.
+        // Below level 4, the removal does not revoke the tokens that a former control node knows, so revoke them here.
         if state.level < Level(4) && state.is_former_control(node) {
             let now = self.context().wall();
             for (token, _) in state.tokens.iter().filter(|(_, token)| token.is_open(now)) {
@@ -131,7 +131,7 @@ impl ApiState {
         Ok(output.warn(warnings))
     }
 
-    /// Removes a node for good. A control node leaves the group first.
+    /// Removes a node permanently. A control node leaves the Raft group first.
     async fn node_remove(&self, call: &ApiRequest) -> ApiResult {
         let (state, warnings) = self.state().await?;
         let (node, record) = node_of(&state, &call.parameter)?;

@@ -1,4 +1,4 @@
-//! The handler for what the replicas of a workload have written on this host.
+//! Handlers that return the output (logs) of a workload's replicas on this host.
 
 use postroad_actors::ports::replica::OutputPlace;
 use postroad_api::{compat::tolerant, endpoint, types::WorkloadOutput};
@@ -21,14 +21,15 @@ impl ApiState {
         Ok(endpoint::WORKLOAD_LAST_OUTPUT.answer(&self.node.components().workload.last_output(&name).await))
     }
 
-    /// Reads that page of any node, for the leader's planner.
+    /// Fetches a workload's last output from any node, for the leader's planner.
     pub(super) async fn fetch_last_output(&self, node: NodeId, workload: &Name) -> Option<Vec<String>> {
         let address = endpoint::WORKLOAD_LAST_OUTPUT.request(workload).call.address();
         let (status, body) = self.node.service()?.get_page(node, address).await.ok()?;
         tolerant::known(&exchange::parse(status, &body).ok()?.data).ok()
     }
 
-    /// The newest part. `after=` takes an answer's position, and `before=` its `earlier`.
+    /// Returns the newest output. To page forward, pass a response's `position` as `after`. To page backward, pass its
+    /// `earlier` as `before`.
     async fn workload_output(&self, call: &ApiRequest) -> ApiResult {
         let name: Name = call.parameter.parse().map_err(|error| Failure::usage(format!("{error}")))?;
         let node = self.context().name.to_string();

@@ -1,4 +1,4 @@
-//! The handlers of `/api/process` and `/api/reload`: they report on this node's two processes, and ask for a reload.
+//! Handlers for `/api/process` and `/api/reload`, which report on the supervisor and worker, and request a reload.
 
 use postroad_api::{endpoint, types::ReloadRequest};
 use postroad_host::{
@@ -20,7 +20,7 @@ pub(super) const ROUTES: &[Route] = &[
 
 #[allow(clippy::unused_async, clippy::unused_self, reason = "every handler has this signature")]
 impl ApiState {
-    /// Answers with the supervisor's last report, which includes the latest reloads.
+    /// Returns the supervisor's last report, which includes the latest reloads.
     async fn process_show(&self, _: &ApiRequest) -> ApiResult {
         let Some(report) = worker::report() else {
             let message = "another program has started this node, so it has no supervisor";
@@ -29,8 +29,8 @@ impl ApiState {
         Ok(data(report))
     }
 
-    /// Asks the supervisor for a reload, and answers at once with a tag. The caller looks the outcome up under that tag
-    /// in `/api/process`, because a reload that succeeds ends this worker.
+    /// Asks the supervisor for a reload, and immediately returns a tag. A successful reload terminates this worker, so
+    /// the caller uses the tag to look up the outcome in `/api/process`.
     async fn process_reload(&self, call: &ApiRequest) -> ApiResult {
         let ReloadRequest { force } = call.read(endpoint::PROCESS_RELOAD)?;
         let tag = format!("command {:08x}", self.context().entropy.next_u64() as u32);

@@ -1,4 +1,4 @@
-//! The handlers of `/api/relays`.
+//! Handlers for `/api/relays`, which list, drain, resume, disconnect and remove relays, and renew their certificates.
 
 mod load;
 
@@ -57,7 +57,7 @@ impl ApiState {
         Ok(endpoint::RELAY_SHOW.answer(&types::RelayDetails { relay: relay.clone(), shares, session, carries }))
     }
 
-    /// The relay of a name, and its state; the log says whether there is one.
+    /// Looks up a relay by name in the cluster state, and returns its ID and status.
     async fn relay_of(&self, name: &str) -> Result<(NodeId, Option<Relay>, Vec<String>), Failure> {
         let (state, warnings) = self.state().await?;
         let (id, record) = node_of(&state, name)?;
@@ -130,7 +130,7 @@ impl ApiState {
         Ok(data(json!({ "name": record.name, "id": id })).warn(warnings))
     }
 
-    // RP-57. A relay whose certificate has expired is connected to nobody, so the command also works on its own host.
+    // RP-57. A relay with an expired certificate cannot connect to anyone, so this also works on the relay's own host.
     async fn relay_renew(&self, call: &ApiRequest) -> ApiResult {
         let name = call.parameter.as_str();
         if name == self.context().name.as_str() {

@@ -1,5 +1,5 @@
-//! The handlers of `/api/releases`: the upload of an archive to a control node, and from there to the other ones. None
-//! of them changes what a node runs.
+//! Handlers for `/api/releases`, which upload a release archive to a control node and distribute it to the other
+//! control nodes. None of them changes what a node runs.
 
 use std::sync::Arc;
 
@@ -37,7 +37,8 @@ impl ApiState {
         Ok(archives::store(self.control())?)
     }
 
-    /// Says where the upload goes on. An archive by an unknown key is refused before it takes any space.
+    /// Returns the offset at which to resume the upload. An archive signed by an unknown key is rejected before it uses
+    /// any disk space.
     async fn release_begin(&self, call: &ApiRequest) -> ApiResult {
         let store = self.release_store()?;
         let archive = call.read(endpoint::RELEASE_BEGIN)?;
@@ -64,7 +65,7 @@ impl ApiState {
         Ok(endpoint::RELEASE_VERIFY.answer(&archive))
     }
 
-    /// Tells the other control nodes to fetch the archive, and answers how much each has. It does not wait for the
+    /// Tells the other control nodes to fetch the archive, and returns how much of it each has. Does not wait for the
     /// transfers.
     async fn release_spread(&self, call: &ApiRequest) -> ApiResult {
         let id = id_of(call)?;

@@ -1,4 +1,4 @@
-//! What a route of the API is made of, and a request for one.
+//! The building blocks of the API: routes, their handlers, and requests.
 
 use std::{
     pin::Pin,
@@ -21,7 +21,7 @@ use crate::model::query::Query;
 pub(super) struct Route {
     pub(super) pattern: Pattern,
     pub(super) open_to: OpenTo,
-    /// Whether its answer changes with the node's snapshot alone, so that a client can wait for that.
+    /// Whether the response depends only on the node's snapshot, so that a client can long-poll for changes.
     pub(super) of_snapshot: bool,
     pub(super) handler: &'static dyn Handler,
 }
@@ -29,35 +29,35 @@ pub(super) struct Route {
 /// Who may use a route.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum OpenTo {
-    /// Commands, on this host and through other control nodes.
+    /// Commands, either on this host or forwarded by other control nodes.
     Commands,
     /// Only commands on this host.
     ThisHost,
-    /// Commands, and control nodes for actions of their consoles.
+    /// Commands, and control nodes that forward console actions.
     Consoles,
     /// Only control nodes.
     ControlNodes,
-    /// Commands, as above, and of other nodes only those of operators: a page that may hold secrets.
+    /// Like `Commands`, for a page that may contain secrets. Among other nodes, only operators' nodes may read it.
     Operators,
 }
 
-/// The route that answers an endpoint for commands.
+/// Creates a route for an endpoint, open to commands.
 pub(super) const fn serve(pattern: Pattern, handler: &'static dyn Handler) -> Route {
     Route { pattern, open_to: OpenTo::Commands, of_snapshot: false, handler }
 }
 
 impl Route {
-    /// The same route, open to others.
+    /// Sets who may use the route.
     pub(super) const fn open_to(self, open_to: OpenTo) -> Self {
         Self { open_to, ..self }
     }
 
-    /// The same route, whose answer changes with the node's snapshot alone.
+    /// Marks the route's response as depending only on the node's snapshot.
     pub(super) const fn of_snapshot(self) -> Self {
         Self { of_snapshot: true, ..self }
     }
 
-    /// The parameter in the path, if the route matches it.
+    /// The path parameter, if the route matches the path.
     pub(super) fn parameter<'a>(&self, path: &'a str) -> Option<&'a str> {
         compat::parameter(self.pattern.path, path)
     }
@@ -71,13 +71,13 @@ impl Route {
     }
 }
 
-/// The handler of a route: `async fn link_list(&self, call: &ApiRequest) -> ApiResult` of [`ApiState`].
+/// A route's handler: a method of [`ApiState`] such as `async fn link_list(&self, call: &ApiRequest) -> ApiResult`.
 pub(super) trait Handler: Sync {
-    /// Answers a request.
+    /// Handles a request.
     fn answer<'a>(&self, api: &'a ApiState, call: &'a ApiRequest) -> Answer<'a>;
 }
 
-/// The future of an answer.
+/// A handler's boxed future.
 type Answer<'a> = Pin<Box<dyn Future<Output = ApiResult> + Send + 'a>>;
 
 impl<F: for<'a> AsyncMethod<'a> + Sync> Handler for F {
@@ -86,7 +86,7 @@ impl<F: for<'a> AsyncMethod<'a> + Sync> Handler for F {
     }
 }
 
-/// Names the future of an async method, which borrows from both arguments; `Fn` alone cannot say that.
+/// Names the future of an async method that borrows from both arguments, which a plain `Fn` bound cannot express.
 trait AsyncMethod<'a> {
     type Future: Future<Output = ApiResult> + Send + 'a;
 
@@ -105,7 +105,7 @@ where
     }
 }
 
-/// The deploy key of one connection, if it has one. It is set once, and stays.
+/// The connection's deploy key, if it has one. Once set, it cannot be changed.
 #[derive(Clone, Default)]
 pub(super) struct Caller(pub(super) Arc<OnceLock<DeployKey>>);
 
@@ -121,11 +121,11 @@ pub(super) struct ApiRequest {
     /// The parameter in the path.
     pub(super) parameter: String,
     pub(super) body: Vec<u8>,
-    /// Whether another control node has forwarded it; such a call is not forwarded again.
+    /// Whether another control node forwarded the request. A request is never forwarded twice.
     pub(super) forwarded: bool,
-    /// Whether it came for the old name of its path.
+    /// Whether the request used the route's old path.
     pub(super) is_old: bool,
-    /// The connection after the answer, if the client has asked for the streams of a command.
+    /// Resolves to the upgraded connection after the response, if the client asked for a command's streams.
     pub(super) upgrade: Option<OnUpgrade>,
     pub(super) caller: Caller,
 }
@@ -148,7 +148,7 @@ impl ApiRequest {
         }
     }
 
-    /// The body, as the type that the endpoint takes.
+    /// Deserializes the body into the endpoint's request type.
     pub(super) fn read<P, T: DeserializeOwned, A>(&self, _: Endpoint<P, T, A>) -> Result<T, Failure> {
         // The parser's message may quote the body, which may hold a passphrase, so only the position is reported.
         serde_json::from_slice(&self.body).map_err(|error| {
@@ -158,24 +158,24 @@ impl ApiRequest {
         })
     }
 
-    /// The query by its keys.
+    /// The parsed query string.
     pub(super) fn filters(&self) -> Query {
         Query::parse(&self.query)
     }
 
-    /// The path in the form of the routes.
+    /// The path relative to `/api/`, as used in route patterns.
     pub(super) fn route_path(&self) -> Option<&str> {
         self.path.trim_matches('/').strip_prefix("api/")
     }
 
-    /// The requested page of the console, if it is one.
+    /// The requested console page, if this is a page request.
     pub(super) fn page(&self) -> Option<&str> {
         self.route_path()?.strip_prefix("console/").filter(|_| self.method == "GET")
     }
 }
 
-/// The answer of an endpoint that names no type for it.
+/// Builds the response for an endpoint that declares no response type.
 pub(super) fn data(value: impl serde::Serialize) -> Output {
-    // All answers are plain structs, and maps with text or numbers as keys, which JSON always holds.
+    // This cannot fail: responses are plain structs, or maps with string or number keys.
     Output { data: serde_json::to_value(value).unwrap_or(Value::Null), ..Output::default() }
 }

@@ -1,5 +1,5 @@
-//! The handlers that change a node's role. Each request takes the next step that the agreed state lacks, so none has to
-//! remember anything, and any control node can go on.
+//! Handlers that change a node's role. Each request performs the next step that is missing from the cluster state. The
+//! handlers are therefore stateless, and any control node can resume the change.
 
 use postroad_actors::control::{role, secret_keys};
 use postroad_api::endpoint;
@@ -31,10 +31,10 @@ pub(super) const ROUTES: &[Route] = &[
     serve(endpoint::ROLE_HERE.pattern, &ApiState::role_here).open_to(OpenTo::ControlNodes),
 ];
 
-/// The tag of the reload by which a node takes another role.
+/// The tag of the reload that switches a node to its new role.
 pub const ROLE_RELOAD: &str = "role";
 
-/// How far the node itself has come.
+/// The progress of a role change, as reported by the node itself.
 #[derive(Serialize, Deserialize)]
 struct Standing {
     running: Role,
@@ -61,7 +61,7 @@ impl ApiState {
             let is_moved = wanted.advertise.as_ref().zip(address).is_some_and(|(new, old)| new != old);
             highest_role(&accepted.content.me.roles) == role && !is_moved
         });
-        // A control node that has given up that role itself has no agreed state to answer from.
+        // A control node that gave up its own control role no longer has the cluster state to respond from.
         if call.parameter == me.name.as_str() && role != Role::Control && has_role {
             let waits_for = self.standing().waits_for(me.name.as_str(), role);
             return Ok(data(RoleProgress { node: me.name.to_string(), id: me.me, role, waits_for, to_certify: None }));
@@ -80,8 +80,8 @@ impl ApiState {
         Ok(data(progress).warn(warnings))
     }
 
-    /// Begins a change of role: gives up the vote and drains the relay if the new role has none, and then commits the
-    /// role. All checks that can refuse the change come before the first step. Returns what the change waits for.
+    /// Starts a role change. Demotes the node and drains its relay if the new role requires that, and then commits the
+    /// role. All checks that can reject the change run before the first step. Returns what the change is waiting for.
     async fn begin_role(
         &self,
         call: &ApiRequest,
@@ -116,7 +116,7 @@ impl ApiState {
             }
             self.change(call, Change::Demote(id)).await?;
         } else if present != Role::Control && members.learners.contains_key(&id) {
-            // The leader would take its empty log for a loss of entries.
+            // The leader would mistake the node's empty log for lost entries.
             return Ok(format!("the leader to forget {name} as a control node"));
         }
         if let Some(waits_for) = relay_waits {
@@ -129,9 +129,9 @@ impl ApiState {
         Ok(format!("{name} to replace its worker"))
     }
 
-    /// What still depends on a relay that is to become a plain node.
+    /// Describes what still depends on a relay that is becoming a plain node.
     async fn relay_waits_for(&self, state: &ClusterState, id: NodeId) -> Result<Option<String>, Failure> {
-        // A relay that has just replaced its worker is missing from the reports for a moment.
+        // A relay that just replaced its worker is briefly missing from the reports.
         let facts = self.facts_when(|facts| state.check_orphans(id, &heard_reports(facts)).is_ok()).await;
         let Some(facts) = facts else { return Ok(Some("the leader to answer".to_owned())) };
         let reports = heard_reports(&facts);
@@ -149,8 +149,8 @@ impl ApiState {
         })
     }
 
-    /// Continues a change whose role is committed: notes in `progress` what it waits for, or gives a control node its
-    /// vote.
+    /// Continues a change after the role is committed. Records in `progress` what it is waiting for, or promotes a new
+    /// control node to a voter.
     async fn complete_role(
         &self,
         call: &ApiRequest,
@@ -187,13 +187,13 @@ impl ApiState {
             .map_err(|_| Failure::failed("ANSWER_MALFORMED", format!("{node} sent an unexpected answer")))
     }
 
-    /// Says how far this node has come towards a role, and takes the certificate of a new control node.
+    /// Reports this node's progress toward a role, and accepts the certificate for a new control node.
     async fn role_here(&self, call: &ApiRequest) -> ApiResult {
         let wanted = call.read(endpoint::ROLE_HERE)?;
         let me = self.context();
         let is_plain = || me.snapshot().is_some_and(|accepted| !accepted.content.me.roles.contains(&Role::Relay));
         let needs_port = wanted.role != Role::Node && self.node.role() == Role::Node && is_plain();
-        // The new role may arrive during the check. Then the node binds the port itself, and reports its own obstacles.
+        // The new role may arrive during the check. The node then binds the port itself and reports any error.
         if needs_port
             && let Err(reason) = role::check_port(me)
             && is_plain()

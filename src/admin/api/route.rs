@@ -1,4 +1,4 @@
-//! Which routes the API has, and the one that a request is for.
+//! The API's route table, and the dispatch of requests to their handlers.
 
 use postroad_host::output::errors::Failure;
 
@@ -40,20 +40,20 @@ const ROUTES: &[&[Route]] = &[
     super::update::ROUTES,
 ];
 
-/// The method of every route, and its path below `/api/`.
+/// The method and path of every route. Paths are relative to `/api/`.
 pub fn routes() -> impl Iterator<Item = (&'static str, &'static str)> {
     ROUTES.iter().copied().flatten().map(|route| (route.pattern.method, route.pattern.path)).chain(compat::old_routes())
 }
 
-/// The route that a request is for, with its parameter.
+/// Finds the route that matches a request, along with its path parameter.
 fn find(call: &ApiRequest) -> Option<(&'static Route, &str)> {
     let path = call.route_path()?;
     let mut routes = ROUTES.iter().copied().flatten().filter(|route| route.pattern.method == call.method);
     routes.find_map(|route| Some((route, route.parameter(path)?)))
 }
 
-/// Whether other nodes may send this request: any node for pages, which change nothing, and control nodes for actions
-/// of their consoles.
+/// Whether other nodes may send this request. Any node may request pages, which are read-only, and control nodes may
+/// send console actions.
 pub(super) fn is_open_to_nodes(method: &str, path: &str) -> bool {
     let call = ApiRequest::new(method, path, Vec::new());
     let is_action = |route: &Route| {
@@ -62,18 +62,18 @@ pub(super) fn is_open_to_nodes(method: &str, path: &str) -> bool {
     call.page().is_some() || find(&call).is_some_and(|(route, _)| is_action(route))
 }
 
-/// Whether this page may hold secrets. Only operators read it in a console, and only operators and control nodes read it
-/// of another node.
+/// Whether this page may contain secrets. Only operators can view it in a console, and only operators and control nodes
+/// can fetch it from another node.
 pub(crate) fn is_for_operators(path: &str) -> bool {
     find(&ApiRequest::new("GET", path, Vec::new())).is_some_and(|(route, _)| route.open_to == OpenTo::Operators)
 }
 
-/// Whether the answer changes with the node's snapshot alone.
+/// Whether the response depends only on the node's snapshot.
 pub(super) fn changes_with_snapshot(call: &ApiRequest) -> bool {
     find(call).is_some_and(|(route, _)| route.of_snapshot)
 }
 
-/// Answers a request.
+/// Authorizes a request and dispatches it to its handler.
 pub(super) async fn route(core: &ApiState, mut call: ApiRequest) -> ApiResult {
     let found = find(&call).filter(|(route, _)| route.is_for(call.forwarded));
     let (route, parameter) = found.map(|(route, parameter)| (route, parameter.to_owned())).unzip();
@@ -93,11 +93,11 @@ async fn dispatch(core: &ApiState, route: Option<&Route>, call: &ApiRequest) -> 
     route.ok_or_else(|| no_route(call))?.handler.answer(core, call).await
 }
 
-/// Replaces the ids of nodes in an error or in warnings. The request's own words stay.
+/// Replaces node IDs with names in an error or in warnings. Words that appear in the request are left unchanged.
 fn name_nodes(core: &ApiState, call: &ApiRequest, answer: &mut ApiResult) {
     let texts = match answer {
         Ok(output) => output.warnings.as_mut_slice(),
-        // The nodes of a database balancer have ids that its user chooses.
+        // The IDs of a database balancer's nodes are chosen by the user.
         Err(failure) if failure.code.starts_with("BALANCER_") => return,
         Err(failure) => std::slice::from_mut(&mut failure.message),
     };

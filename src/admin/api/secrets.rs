@@ -1,4 +1,4 @@
-//! The handlers of `/api/secrets`. A value goes in, and no route gives one out.
+//! Handlers for `/api/secrets`. Secrets are write-only: no route returns a value.
 
 use postroad_actors::control::secrets;
 use postroad_api::{
@@ -39,7 +39,7 @@ impl ApiState {
         let wanted = call.read(endpoint::SECRET_SET)?;
         let value = SecretValue::from_base64(&wanted.value_base64)
             .ok_or_else(|| Failure::usage("value_base64 is not valid Base64"))?;
-        // The value is compared with the newest one, so this node must have applied all that was acknowledged.
+        // The value is compared with the latest value, so this node must have applied every acknowledged change.
         self.state().await?;
         let set = secrets::set(self.control(), &name, &value).await?;
         let (state, mut warnings) = self.state().await?;
@@ -55,7 +55,7 @@ impl ApiState {
         let mut rollouts = Vec::new();
         let mut stopped = Vec::new();
         for (workload, record) in &state.workloads.workloads {
-            // The rollout may have failed by now, and one of an earlier command may still be under way.
+            // The rollout may have failed by now, and a rollout from an earlier command may still be in progress.
             let own = record.history.rollout_of(set.entry).filter(|_| set.is_new);
             let uses = version_used(record, &name).is_some();
             let latest = record
@@ -86,7 +86,7 @@ impl ApiState {
     }
 }
 
-/// The oldest version of a secret that a workload's specification names.
+/// The oldest version of a secret that a workload's spec references.
 fn version_used(record: &WorkloadRecord, name: &Name) -> Option<Version> {
     record.spec.program.secrets.iter().filter(|used| used.name == *name).filter_map(|used| used.version).min()
 }

@@ -1,5 +1,5 @@
-//! The API's server. It takes requests from the Unix socket, from other control nodes and from the console. Each
-//! request has a timeout, and a request that may change something is traced.
+//! The API server. It accepts requests from the Unix socket, from other control nodes and from the console. Every
+//! request has a timeout, and requests that may change something are traced.
 
 use std::{
     collections::BTreeMap,
@@ -56,30 +56,30 @@ use crate::model::{
     node_stats::NodeStats,
 };
 
-/// The largest body of a request: the largest secret in Base64, with room to spare.
+/// The maximum size of a request body. It comfortably fits the largest secret in Base64.
 const BODY_BYTES_MAX: usize = 128 << 10;
 
 /// How long open requests may take to finish when the node stops.
 const STOP_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The same before a handover, which must not wait for requests that wait for a change.
+/// Like `STOP_TIMEOUT`, but for a handover, which must not be delayed by long polls.
 const PAUSE_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// How often problems are checked while nobody asks, so that their "since" is right.
+/// How often to check for problems in the background, so that their start times are accurate.
 const OBSERVATION_INTERVAL: Duration = Duration::from_secs(5);
 
-/// On a node that sends alerts, every sixth of these checks also asks the other nodes for their own problems.
+/// On a node that sends alerts, every sixth check also queries the other nodes for their problems.
 const FLEET_OBSERVATION_EVERY: u64 = 6;
 
-/// A control node that does not lead fetches all reports for each check. In a fleet of more than [`SMALL_FLEET_MAX`] nodes
-/// it makes only every third one, which is often enough to keep each "since".
+/// A follower fetches all reports for each check. In a cluster of more than [`SMALL_FLEET_MAX`] nodes, it only runs
+/// every third check, which is often enough to keep track of start times.
 const FOLLOWER_OBSERVATION_EVERY: u64 = 3;
 
 const SMALL_FLEET_MAX: usize = 50;
 const _: () = assert!(2 * FLEET_OBSERVATION_EVERY <= REMEMBERED_CHECKS, "no answer outlives the memory");
 
-/// Routes a call within its timeout. A call that may change something is traced: it starts a trace, unless the node
-/// that forwarded it already has.
+/// Routes a request with a timeout. A request that may change something is traced. It starts a new trace unless the
+/// forwarding node already started one.
 async fn followed(core: &ApiState, call: ApiRequest) -> ApiResult {
     let late = || {
         Err(Failure::timed_out(format!("the node did not answer within {} s", REQUEST_TIMEOUT.as_secs()))
@@ -108,10 +108,10 @@ async fn followed(core: &ApiState, call: ApiRequest) -> ApiResult {
     answer.map(|output| Output { trace: Some(trace), ..output })
 }
 
-/// Answers a call, from the socket or from another node.
+/// Handles a request from the socket or from another node.
 async fn answer(core: &ApiState, call: ApiRequest) -> (StatusCode, Vec<u8>) {
-    // A forwarded answer leaves out the old names of fields, which would double a page that must fit into one message
-    // between nodes. The node that the client has asked adds them.
+    // Responses to forwarded requests omit old field names. They would double the size of a page that must fit in one
+    // message between nodes. The node that the client contacted adds them.
     let path = call.path.clone();
     let needs_old_names = !call.forwarded || call.is_old;
     match followed(core, call).await {
@@ -125,7 +125,7 @@ async fn answer(core: &ApiState, call: ApiRequest) -> (StatusCode, Vec<u8>) {
     }
 }
 
-/// Answers a call over HTTP; `known` is its `If-None-Match`.
+/// Handles a request over HTTP. `known` is its `If-None-Match` header.
 async fn respond(core: &ApiState, call: ApiRequest, known: &str) -> Response {
     if call.method != "GET" {
         return conditional::response("", answer(core, call).await);
@@ -179,8 +179,8 @@ async fn handle(
     response
 }
 
-/// The API as it is served over the control protocol. The reference is weak, because the node owns the service that
-/// holds it, and a strong one would keep the node alive.
+/// Serves the API over the control protocol. The reference is weak because the node owns the service that holds it, and
+/// a strong reference would create a cycle.
 struct Carried(Weak<ApiState>);
 
 impl service::ApiHandler for Carried {
@@ -228,7 +228,7 @@ impl service::ApiHandler for Carried {
 /// The API of a running node.
 pub struct ApiServer {
     state: Arc<ApiState>,
-    /// Nothing while it is paused.
+    /// `None` while the server is paused.
     accepting: Option<Accepting>,
     observing: JoinHandle<()>,
 }
@@ -245,7 +245,7 @@ impl Accepting {
         let app = Router::new().fallback(handle).with_state(Arc::clone(state));
         let server =
             axum::serve(listener, app.into_make_service_with_connect_info::<Caller>()).with_graceful_shutdown(async {
-                // Sent or dropped: either way the API stops.
+                // The API stops whether the signal is sent or the sender is dropped.
                 let _ = ended.await;
             });
         let server = tokio::spawn(async move {
@@ -257,11 +257,12 @@ impl Accepting {
     }
 }
 
-/// Serves the node's API on the Unix socket at `path`, and to other control nodes; `acts` says whether those may
-/// restart this node's actors.
+/// Serves the node's API on the Unix socket at `path`, and to other control nodes. `acts` controls whether those nodes
+/// may restart this node's actors.
 ///
 /// # Errors
-/// When another process uses the socket, or the system refuses it.
+///
+/// Fails if another process is using the socket, or if the socket cannot be bound.
 pub fn serve(path: &Path, node: Arc<NodeHandle>, stop: StopSignal, acts: bool) -> Result<ApiServer, Failure> {
     let listener = socket::bind(path)?;
     let state = Arc::new_cyclic(|me| ApiState {
@@ -294,7 +295,7 @@ pub fn serve(path: &Path, node: Arc<NodeHandle>, stop: StopSignal, acts: bool) -
             observer.observe_problems(count.is_multiple_of(FLEET_OBSERVATION_EVERY), &mut recent).await;
         }
     };
-    // A check of the problems may wait for the leader, which must not delay a sample.
+    // Checking for problems may wait for the leader, which must not delay usage sampling.
     let observing = tokio::spawn(async move {
         tokio::join!(problems, sampler.sample_usage());
     });
@@ -302,7 +303,7 @@ pub fn serve(path: &Path, node: Arc<NodeHandle>, stop: StopSignal, acts: bool) -
     Ok(ApiServer { state, accepting, observing })
 }
 
-/// What the console shows, requested from the node itself.
+/// The console's in-process handle to the node's API.
 #[derive(Clone)]
 pub struct ConsoleApi(Arc<ApiState>);
 
@@ -312,17 +313,17 @@ impl ConsoleApi {
         self.0.context().name.as_str()
     }
 
-    /// The API's socket.
+    /// The path of the API socket.
     pub(crate) fn socket(&self) -> &Path {
         &self.0.socket
     }
 
-    /// The page at a path of the API, with its query.
+    /// Fetches the page at an API path, which may include a query.
     pub(crate) async fn get(&self, address: &str) -> ApiResult {
         Box::pin(followed(&self.0, ApiRequest::new("GET", address, Vec::new()))).await
     }
 
-    /// The same as a response in JSON, for a client that sent this `If-None-Match`.
+    /// Like [`Self::get`], but returns an HTTP response with JSON. `known` is the client's `If-None-Match` header.
     pub(crate) async fn respond(&self, address: &str, known: &str) -> Response {
         respond(&self.0, ApiRequest::new("GET", address, Vec::new()), known).await
     }
@@ -334,7 +335,7 @@ impl ConsoleApi {
         in_context(context, Box::pin(followed(&self.0, request))).await
     }
 
-    /// Has the cluster write to the audit what an operator is about to do.
+    /// Records in the audit log what an operator is about to do.
     pub(crate) async fn note(&self, who: &Name, what: &str, reason: &str) -> Result<(), Failure> {
         timeout(REQUEST_TIMEOUT, self.0.note(who, what, reason)).await.unwrap_or_else(|_| {
             Err(Failure::timed_out(format!(
@@ -345,7 +346,7 @@ impl ConsoleApi {
         })
     }
 
-    /// The numbers of this node.
+    /// This node's stats and actor rows.
     pub(crate) async fn stats(&self) -> (NodeStats, Rows) {
         (self.0.stats().await, self.0.rows(ROWS_SECONDS))
     }
@@ -355,17 +356,17 @@ impl ConsoleApi {
         self.0.recent_status().await
     }
 
-    /// The verdicts on servers, on control nodes, and this node's own probes.
+    /// The verdicts on servers (only on control nodes), and this node's own probes.
     pub(crate) fn servers(&self) -> (BTreeMap<Name, Option<Verdict>>, Option<Arc<Prober>>) {
         (self.0.verdicts(), self.0.probes())
     }
 
-    /// The HTTP requests that this node has passed on to workloads.
+    /// The counts of HTTP requests that this node has proxied to workloads.
     pub(crate) fn requests(&self) -> RequestCounts {
         self.0.node.components().workload.routing.requests.counts()
     }
 
-    /// When the certificate expires that this node shows for each name, in seconds since 1970.
+    /// The expiry of the certificate that this node serves for each name, as a Unix time in seconds.
     pub(crate) fn certificate_expiries(&self) -> BTreeMap<String, u64> {
         let shown = self.0.node.components().certificates.shown().hosts.into_iter();
         shown.filter_map(|(host, shown)| Some((host, shown.validity?.expires.0 / 1_000))).collect()
@@ -376,32 +377,32 @@ impl ConsoleApi {
         self.0.node.components().media.balancer_report()
     }
 
-    /// The workloads that this node may run, each with what its replica uses, if it runs one.
+    /// The workloads that this node may run, each with the resource usage of its local replica, if there is one.
     pub(crate) fn replicas(&self) -> BTreeMap<Name, Option<ReplicaUsage>> {
         self.0.node.components().workload.own()
     }
 }
 
 impl ApiServer {
-    /// Sets the function that lists the access to their host that a definition gives containers. Until it is set, no
-    /// deploy key can change a workload that has a definition.
+    /// Sets the function that lists the host access that a definition grants its containers. Until it is set, no deploy
+    /// key can change a workload that has a definition.
     #[doc(hidden)]
     pub fn judge_definitions_by(&self, host_access: fn(&Definition) -> Result<Vec<String>, String>) {
         self.state.host_access.get_or_init(|| host_access);
     }
 
-    /// What the console shows.
+    /// Returns the console's handle to the API.
     pub fn pages(&self) -> ConsoleApi {
         ConsoleApi(Arc::clone(&self.state))
     }
 
-    /// Stops the API once open requests are answered, at most after some seconds, and removes the socket.
+    /// Removes the socket and stops the API, giving open requests a few seconds to finish.
     pub async fn stop(mut self) {
         self.observing.abort();
         self.stop_accepting(STOP_TIMEOUT).await;
     }
 
-    /// In a handover: answers the open requests, and leaves new ones in the backlog of the socket.
+    /// Pauses the API for a handover. Open requests are finished, and new connections wait in the socket's backlog.
     pub async fn pause(&mut self) {
         self.stop_accepting(PAUSE_TIMEOUT).await;
     }

@@ -1,4 +1,4 @@
-//! The handlers of `/api/settings`: settings of the whole cluster.
+//! Handlers for `/api/settings`, which read and change cluster-wide settings.
 
 use postroad_api::endpoint;
 use postroad_cluster::{

@@ -1,5 +1,5 @@
-//! Says in the audit who has made a change over ssh. A team often shares one login, so the name is the one that the
-//! command gives. Nobody can prove it, but whoever reaches the socket may do anything anyway.
+//! Records in the audit log who made a change over ssh. Teams often share one login, so this uses the name that the
+//! command reports. The name is not authenticated, but anyone who can reach the socket has full access anyway.
 
 use std::time::Duration;
 
@@ -13,28 +13,28 @@ use tokio::time::timeout;
 
 use super::{ApiState, compat, request::ApiRequest};
 
-/// How long the audit line may take. The change is done by then, and its answer must not hang if the change itself has
+/// The timeout for writing the audit entry. The change is already done, and its response must not hang if the change
 /// left the cluster without a leader.
 const NOTE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// A user's and a host's name.
+/// Long enough for a user name and a host name.
 const USER_LETTERS_MAX: usize = 100;
 
 /// A request over ssh that may change something.
 pub(super) struct SshChange {
     user: String,
     what: String,
-    /// The version of the agreed state before it, on a control node.
+    /// The version of the cluster state before the request. Only set on a control node.
     before: Option<Version>,
 }
 
 impl SshChange {
-    /// Returns `None` unless the request is a change over ssh. A deploy key's request gives `None` too, because its own
-    /// audit line has the key's name, which its user cannot choose.
+    /// Returns `None` unless the request is a change over ssh. Also returns `None` for a deploy key, whose own audit
+    /// entry has the key's name, which its user cannot choose.
     pub(super) fn of(core: &ApiState, call: &ApiRequest, headers: &HeaderMap) -> Option<Self> {
         let user = headers.get(USER_HEADER)?.to_str().ok()?;
         let path = call.route_path()?;
-        // Commands send these again and again.
+        // Commands send these requests repeatedly.
         let steps = [endpoint::JOB_FOLLOW.pattern, endpoint::RELEASE_PART.pattern, endpoint::RELEASE_SPREAD.pattern];
         let is_step = steps.iter().any(|step| compat::parameter(step.path, path).is_some());
         (call.method != "GET" && !is_step && call.caller.0.get().is_none()).then(|| Self {
@@ -44,8 +44,7 @@ impl SshChange {
         })
     }
 
-    /// Logs who has made a successful request. If the audit has grown since the request began, the user is also added
-    /// there.
+    /// Logs who made a successful request. Also records the user in the audit log, if that log grew during the request.
     pub(super) async fn note(self, core: &ApiState) {
         let Self { user, what, before } = self;
         tracing::info!(%user, request = %what, "request over ssh");

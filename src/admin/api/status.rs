@@ -1,4 +1,4 @@
-//! The handlers of `/api/status` and `/api/leader`.
+//! Handlers for `/api/status` and `/api/leader`, and helpers for fetching the facts that only the leader knows.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -34,20 +34,21 @@ pub(super) const ROUTES: &[Route] = &[
     serve(endpoint::PROBLEMS_PAGE.pattern, &ApiState::problems_page),
 ];
 
-/// How long the leader may take to answer: `status` must work also when it does not.
+/// The timeout for the leader's response. `status` must work even if the leader does not respond.
 pub(super) const FACTS_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// How long it takes until every connected node has reported again, and how often a command looks meanwhile.
+/// How long it takes for every connected node to report again. `LOOK_INTERVAL` is the polling interval during that
+/// time.
 const REPORTS_TIMEOUT: Duration = REPORT_INTERVAL.saturating_add(Duration::from_secs(1));
 const LOOK_INTERVAL: Duration = Duration::from_millis(250);
 
-/// The reports of the nodes that the leader counts as reachable. That also depends on what the other nodes report.
+/// The reports of the nodes that the leader considers reachable, which also depends on what other nodes report.
 pub(super) fn heard_reports(facts: &LeaderFacts) -> BTreeMap<NodeId, FleetReport> {
     let heard = facts.reports.iter().filter(|(node, _)| facts.hears(**node));
     heard.map(|(node, report)| (*node, report.clone())).collect_map()
 }
 
-/// A status, which handlers return as a whole or in part.
+/// A status, which handlers return in full or in part.
 pub(super) struct Found(Status);
 
 impl Found {
@@ -69,8 +70,8 @@ impl Found {
 }
 
 impl ApiState {
-    /// The status. A node that is not a control node adds the cluster's problems from a control node, so that they can
-    /// be seen on every host.
+    /// Returns the status. A node that is not a control node also fetches the cluster's problems from a control node,
+    /// so that they are visible on every host.
     async fn status_show(&self, call: &ApiRequest) -> ApiResult {
         let (status, warning) = self.status_with_fleet(call).await;
         let mut output = endpoint::STATUS_SHOW.answer(&status).warn(warning);
@@ -78,14 +79,14 @@ impl ApiState {
         Ok(output)
     }
 
-    /// What `status` says is wrong with a link, as warnings.
+    /// The problems that `status` reports for a link, as warnings.
     pub(super) async fn link_problems(&self, call: &ApiRequest, link: &str) -> Vec<String> {
         let (status, warning) = self.status_with_fleet(call).await;
         let is_of_link = |problem: &Problem| problem.noun() == "link" && problem.name() == link;
         status.problems.into_iter().filter(is_of_link).map(|problem| problem.message).chain(warning).collect()
     }
 
-    /// With a warning if the problems of the fleet are missing.
+    /// The status including cluster-wide problems, with a warning if those could not be fetched.
     async fn status_with_fleet(&self, call: &ApiRequest) -> (Status, Option<String>) {
         let mut status = self.status().await.into_inner();
         if self.consensus().is_ok() || call.forwarded {
@@ -121,19 +122,19 @@ impl ApiState {
         }
         match self.of_control(&call.path).await {
             Some(Ok(page)) => matches!(tolerant::known::<Contact>(&page.data), Ok(Contact::Leader)),
-            // A control node of an earlier release lacks the page.
+            // A control node of an older release does not have this page.
             Some(Err(_)) => true,
             None => false,
         }
     }
 
-    /// The problems of the fleet, without those of this node alone.
+    /// Lists the cluster-wide problems, excluding those that are local to this node.
     async fn problems_page(&self, _: &ApiRequest) -> ApiResult {
         let status = self.recent_status().await;
         Ok(endpoint::PROBLEMS_PAGE.answer(&status.problems.iter().filter(|problem| !problem.local).cloned().collect()))
     }
 
-    /// The state of this node, and on a control node that of the fleet.
+    /// The status of this node. On a control node, it also covers the cluster.
     pub(super) async fn status(&self) -> Found {
         let facts = self.facts().await;
         let rows = self.rows(ROWS_SECONDS);
@@ -143,7 +144,7 @@ impl ApiState {
         Found(found)
     }
 
-    /// What only the leader knows.
+    /// Returns the facts that only the leader knows.
     async fn leader(&self, call: &ApiRequest) -> ApiResult {
         let find = if call.filters().get("reports") == "none" { leader_summary } else { leader_facts };
         let facts = find(self.control(), &self.seen);
@@ -152,7 +153,7 @@ impl ApiState {
             .ok_or_else(|| Failure::unreachable("this node does not lead"))
     }
 
-    /// What only the leader knows, from any control node; nothing if it does not answer.
+    /// Gets the leader's facts on any control node. Returns `None` if the leader does not respond.
     pub(super) async fn facts(&self) -> Option<LeaderFacts> {
         let ask = |path| async move { tolerant::known(&self.get_from_leader(path).await?.ok()?.data).ok() };
         match leader_facts(self.control(), &self.seen) {
@@ -162,14 +163,15 @@ impl ApiState {
         }
     }
 
-    /// The leader's facts, for a command that decides by them. A leader starts without reports, also after its own
-    /// reload, so this waits until every node has sent one or counts as unreachable. A node may have to dial the leader
-    /// again first.
+    /// Gets the leader's facts for a command that bases a decision on them. A leader has no reports after an election
+    /// or its own reload, so this waits until every node has reported or counts as unreachable. Nodes may first have to
+    /// reconnect to the leader.
     pub(super) async fn settled_facts(&self) -> Option<LeaderFacts> {
         self.facts_when(|_| true).await
     }
 
-    /// Also waits for `is_complete`, since a node sends its first report while it is still starting.
+    /// Like [`Self::settled_facts`], but also waits for `is_complete`, because a node sends its first report while it
+    /// is still starting.
     pub(super) async fn facts_when(&self, is_complete: impl Fn(&LeaderFacts) -> bool) -> Option<LeaderFacts> {
         let consensus = self.consensus().ok()?;
         let began = Instant::now();
@@ -189,7 +191,8 @@ impl ApiState {
         }
     }
 
-    /// What the leader answers at a path; nothing if it does not, or if this node leads or is no control node.
+    /// Sends a GET request to the leader. Returns `None` if the leader does not respond, if this node is the leader, or
+    /// if this is not a control node.
     pub(super) async fn get_from_leader(&self, path: &str) -> Option<ApiResult> {
         let leader = self.control().consensus.as_ref()?.leader().filter(|leader| *leader != self.context().me)?;
         let request = ControlRequest::Api { method: "GET".to_owned(), path: path.to_owned(), body: Vec::new() };

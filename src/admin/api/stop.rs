@@ -1,4 +1,4 @@
-//! How the API stops a node that has left its cluster.
+//! The signal with which the API stops a node that has left its cluster.
 
 use std::sync::Mutex;
 
@@ -9,7 +9,7 @@ use tokio::sync::{oneshot, watch};
 #[derive(Debug)]
 pub struct StopSignal {
     left: Mutex<Option<oneshot::Sender<()>>>,
-    /// The number of requests to leave that are under way.
+    /// The number of leave requests in progress.
     requests: watch::Sender<usize>,
 }
 
@@ -20,18 +20,19 @@ pub enum Departure {
     Removed,
 }
 
-/// A request to leave, until it is dropped.
+/// A guard that marks a leave request as in progress until it is dropped.
 pub(super) struct LeaveRequest<'a>(&'a StopSignal);
 
 impl StopSignal {
-    /// The channel to stop the node, and the end on which the node waits.
+    /// Creates the signal and the receiver that the node waits on.
     pub fn new() -> (Self, oneshot::Receiver<()>) {
         let (sender, receiver) = oneshot::channel();
         (Self { left: Mutex::new(Some(sender)), requests: watch::Sender::new(0) }, receiver)
     }
 
-    /// Completes when the node has left, or when `removed` has completed. The news of a node's removal may overtake the
-    /// answer to its own request, so a request that is under way decides. The API's timeout bounds that wait.
+    /// Completes when the node has left, or when `removed` completes. The node may learn of its removal before it gets
+    /// the response to its own leave request, so this waits for any request in progress to decide. The API's timeout
+    /// bounds that wait.
     pub fn departure<F: Future<Output = ()>>(
         &self,
         mut left: oneshot::Receiver<()>,
@@ -44,7 +45,7 @@ impl StopSignal {
                 Ok(()) = &mut left => return Departure::Left,
                 () = removed => {}
             }
-            // An API that has ended has no request under way either.
+            // If the API has stopped, no request is in progress either.
             let _ = requests.wait_for(|requests| *requests == 0).await;
             if left.try_recv().is_ok() { Departure::Left } else { Departure::Removed }
         }
@@ -59,7 +60,7 @@ impl StopSignal {
 impl LeaveRequest<'_> {
     pub(super) fn succeed(self) {
         if let Some(sender) = lock(&self.0.left).take() {
-            // A node that stops already need not be notified.
+            // A node that is already stopping does not need to be notified.
             let _ = sender.send(());
         }
     }

@@ -1,4 +1,4 @@
-//! The handlers of `/api/tokens`: one-time invitations, and the command that uses one.
+//! Handlers for `/api/tokens`, which manage one-time join tokens and build the `join` command for them.
 
 use std::{collections::BTreeSet, fmt::Write as _, time::Duration};
 
@@ -31,7 +31,7 @@ pub(super) const ROUTES: &[Route] = &[
     serve(endpoint::TOKEN_REVOKE.pattern, &ApiState::token_revoke),
 ];
 
-/// The command for the joiner's host. The token is in the environment, which other users of a host cannot see.
+/// The command to run on the joining host. It passes the token in the environment, which other users cannot see.
 fn command(wanted: &types::TokenCreate, token: &types::Token) -> String {
     let mut line = format!("POSTROAD_JOIN_TOKEN={} postroad join", token.token);
     for seed in &token.seeds {
@@ -39,7 +39,7 @@ fn command(wanted: &types::TokenCreate, token: &types::Token) -> String {
         let _ = write!(line, " --seed {}", quoted(seed));
     }
     let _ = write!(line, " --fingerprint {}", token.fingerprint);
-    // Without a name the host's own is used.
+    // The name defaults to the host name.
     for (flag, value) in [("name", wanted.name.as_ref().map(Name::as_str)), ("advertise", wanted.advertise.as_deref())]
     {
         if let Some(value) = value {
@@ -52,13 +52,13 @@ fn command(wanted: &types::TokenCreate, token: &types::Token) -> String {
     line
 }
 
-/// Control nodes that accept joiners: those that may issue certificates.
+/// The seed addresses: the control nodes that can issue certificates to joining hosts.
 fn seeds(state: &ClusterState) -> Vec<String> {
     let controls = state.controls().into_iter().filter(|(node, _)| state.issuers.contains_key(node));
     controls.map(|(_, address)| address).collect()
 }
 
-/// A new token as the operator gets it.
+/// Builds the API response for a new token.
 pub(super) fn invitation(
     state: &ClusterState,
     secret: &JoinSecret,

@@ -1,34 +1,34 @@
-//! The JSON of lists and single items. All but two types are those of [`postroad_api::types`].
+//! The API's JSON types. All but two are re-exported from [`postroad_api::types`].
 
 pub use postroad_api::types::*;
 use postroad_cluster::id::{NodeId, Role};
 use postroad_trust::ControlKeys;
 use serde::{Deserialize, Serialize};
 
-/// The answer to [`Promote`]. It is defined here because it names keys, and the API's crate has no cryptography.
+/// The response to [`Promote`]. It is defined here because it contains keys, and the API crate has no cryptography.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Promoted {
     /// The node's name.
     pub node: String,
-    /// Its number.
+    /// The node's ID.
     pub id: NodeId,
-    /// Whether it was certified just now.
+    /// Whether this request certified the node.
     pub certified: bool,
-    /// Whether it got its vote just now.
+    /// Whether this request made the node a voter.
     pub voted: bool,
-    /// The keys that the authority has to certify first. Nothing was changed then.
+    /// The keys that the authority must certify first. If this is set, nothing was changed.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub to_certify: Option<ControlKeys>,
 }
 
-/// The answer to [`RoleChange`].
+/// The response to [`RoleChange`].
 #[doc(hidden)]
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct RoleProgress {
     pub node: String,
     pub id: NodeId,
     pub role: Role,
-    /// What has to happen next, unless the change is complete.
+    /// What the change is waiting for, or `None` if it is complete.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub waits_for: Option<String>,
     /// The keys that the authority has to certify first.

@@ -1,4 +1,4 @@
-//! The handlers of `/api/update` and `/api/console/updates`: the plan, the run, and what operators do with it.
+//! Handlers for `/api/update` and `/api/console/updates`, which plan, start, monitor and control rolling updates.
 
 use std::time::Duration;
 
@@ -44,12 +44,12 @@ pub(super) const ROUTES: &[Route] = &[
     serve(endpoint::UPDATE_CONFIRM.pattern, &ApiState::update_confirm),
 ];
 
-/// How long the page waits for the leader. A small cluster has none while a control node is replaced.
+/// How long the page waits for the leader. A small cluster has no leader while a control node is being replaced.
 const PAGE_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl ApiState {
-    /// The status of the latest run. For a run that is not active, the nodes' releases are added from the leader's
-    /// reports, if it answers. An active run tracks them itself, and its status is requested often.
+    /// The status of the latest run. For an inactive run, the nodes' releases are added from the leader's reports, if
+    /// the leader responds. An active run tracks the releases itself, and its status is polled often.
     async fn update_status(&self, state: &ClusterState, has_leader: bool) -> UpdateStatus {
         let mut run = status::run(state);
         if let Some(run) = run.as_mut().filter(|run| has_leader && !run.is_active())
@@ -60,7 +60,7 @@ impl ApiState {
         UpdateStatus { now: self.context().wall(), level: state.level, run }
     }
 
-    /// The latest run, from any node.
+    /// Returns the latest run. Works on any node.
     async fn update_page(&self, call: &ApiRequest) -> ApiResult {
         let Ok(consensus) = self.consensus() else {
             let page = if call.forwarded { None } else { self.of_control("/api/console/updates").await };
@@ -74,9 +74,9 @@ impl ApiState {
         Ok(endpoint::UPDATE_PAGE.answer(&self.update_status(&consensus.state(), is_current).await).warn(warning))
     }
 
-    /// What the leader knows of the fleet.
+    /// The leader's view of the nodes.
     async fn update_fleet(&self, state: &ClusterState) -> Result<Fleet, Failure> {
-        // A node that has just joined is awaited too.
+        // Also wait for nodes that have just joined.
         let is_complete = |facts: &LeaderFacts| {
             state.nodes.keys().all(|node| facts.silent_ms.contains_key(node))
                 && !self.fleet_of(state, facts).awaits_sessions()
@@ -99,7 +99,7 @@ impl ApiState {
         fleet
     }
 
-    /// Why the log would refuse an action now.
+    /// Dry-runs an action against the state, and returns the error if it would be rejected.
     fn update_refusal(&self, state: &ClusterState, action: UpdateAction) -> Option<Refusal> {
         let at = self.context().wall();
         let proposer = self.context().me;

@@ -1,4 +1,4 @@
-//! The handlers of `/api/workloads`: programs that the cluster keeps running, and where.
+//! Handlers for `/api/workloads`, which manage workloads and their placement, and for draining nodes.
 
 use postroad_actors::{
     control::{secret_keys, secrets},
@@ -67,7 +67,7 @@ pub(super) const ROUTES: &[Route] = &[
 ];
 
 impl ApiState {
-    /// A page of a control node, for other nodes.
+    /// Forwards a page request to a control node. Used by nodes that are not control nodes.
     async fn page_of_control(&self, call: &ApiRequest) -> ApiResult {
         let page = if call.forwarded { None } else { self.of_control(&call.path).await };
         page.unwrap_or_else(|| {
@@ -78,7 +78,7 @@ impl ApiState {
         })
     }
 
-    /// Every workload, from any node.
+    /// Lists the status of every workload. Works on any node.
     async fn workload_page(&self, call: &ApiRequest) -> ApiResult {
         if self.consensus().is_err() {
             return self.page_of_control(call).await;
@@ -88,8 +88,8 @@ impl ApiState {
         Ok(endpoint::WORKLOAD_PAGE.answer(&WorkloadPage { now: self.context().wall(), workloads }).warn(warnings))
     }
 
-    /// Every workload with its specification. Each request for a single one computes the status of all, so a command
-    /// that needs them all asks here. It waits for reports that a new leader still lacks.
+    /// Lists every workload with its spec. A request for a single workload computes the status of all of them, so
+    /// commands that need them all use this route. Waits for any reports that a new leader is still missing.
     async fn workload_list(&self, _: &ApiRequest) -> ApiResult {
         if !self.consensus()?.state().workloads.workloads.is_empty() {
             self.settled_facts().await;
@@ -114,8 +114,8 @@ impl ApiState {
         self.workload(&call.parameter, None).await
     }
 
-    /// The history, with the output of failed replicas if this node may read it. The sender of a forwarded request may
-    /// be any member, so it gets none here.
+    /// Returns the history, including the output of failed replicas if this node may read it. A forwarded request could
+    /// come from any member, so it does not get the output.
     async fn workload_history(&self, call: &ApiRequest) -> ApiResult {
         if self.consensus().is_ok() {
             return self.history(&call.parameter, !call.forwarded).await;
@@ -152,7 +152,7 @@ impl ApiState {
             output_lines: if has_output { rollout.output.lines().map(str::to_owned).collect() } else { Vec::new() },
         });
         let revisions: Vec<WorkloadRevision> = revisions.collect();
-        // A rollback is refused if a secret's value is no longer kept.
+        // A rollback is rejected if a secret's value is no longer stored.
         let can_run = |number: &u32| {
             let mut uses = revisions
                 .iter()
@@ -201,7 +201,7 @@ impl ApiState {
         self.put(name, spec, Some(Version(wanted.changed)), wanted.definition_base64.as_deref(), None).await
     }
 
-    /// Adds or changes a workload. A definition of its containers is encrypted before it enters the log.
+    /// Adds or changes a workload. A container definition is encrypted before it is written to the log.
     async fn put(
         &self,
         name: &Name,
@@ -222,7 +222,8 @@ impl ApiState {
         self.change_workload(action, name).await
     }
 
-    /// How a definition differs from the one that a workload has. No route gives a value of a stored definition out.
+    /// Compares a definition with the workload's stored definition. No route ever returns values from a stored
+    /// definition.
     async fn workload_compare(&self, call: &ApiRequest) -> ApiResult {
         let wanted = definition(&call.read(endpoint::WORKLOAD_COMPARE)?.definition_base64)?;
         let (state, _) = self.state().await?;
@@ -267,8 +268,8 @@ impl ApiState {
         self.change_workload(WorkloadAction::Order { name: name.clone(), order }, name).await
     }
 
-    /// Refuses to begin a give-back that could not end. It would stop all other replicas, and cannot be cancelled. Before
-    /// the takeover there are none.
+    /// Rejects releasing an original if the release could not complete. It would stop all other replicas, and cannot be
+    /// canceled. Before the takeover, there are no other replicas.
     async fn check_original(&self, name: &Name) -> Result<(), Failure> {
         let original = self.workload_status(name).await.and_then(|status| status.original);
         let Some(original) = original.filter(|original| original.state == AdoptionState::Adopted) else {
@@ -283,13 +284,14 @@ impl ApiState {
         )))
     }
 
-    /// Refuses to move a replica that runs to a node that could not run it.
+    /// Rejects moving a running replica to a node that cannot run it.
     async fn check_candidate(&self, name: &Name, node: &str) -> Result<(), Failure> {
         let status = self.workload_status(name).await;
-        // A move of data has the node try again, so its last refusal may be outdated. The leader gives the reason if not.
+        // A data move makes the node try again, so its last error may be outdated. If not, the leader reports the
+        // reason.
         let status = status.filter(|status| status.data.as_ref().is_none_or(|data| data.is_unreachable(node)));
         let known = status.and_then(|status| status.candidates.into_iter().find(|candidate| candidate.node == node));
-        // The rules refuse a drained one, and say how that ends. A move waits for a node that is getting images.
+        // The state machine rejects a drained node with its own hint. A move waits for a node that is fetching images.
         match known
             .filter(|candidate| !candidate.is_drained && !candidate.is_preparing)
             .and_then(|candidate| candidate.obstacle)
@@ -309,7 +311,7 @@ impl ApiState {
         let now = self.context().wall();
         let mut workloads = self.status().await.into_inner().workloads;
         workloads.retain(|status| status.replicas.iter().any(|replica| replica.node == record.name.as_str()));
-        // Only the first request is refused for a replica that cannot move. A repeated one waits for the moves.
+        // Only the first request fails if a replica cannot move. A repeated request waits for the moves.
         let is_new = !state.workloads.drained.contains(&node);
         for status in workloads.iter().filter(|status| is_new && status.state != WorkloadState::Stopping) {
             if let Some(why) = status.why_immovable(now) {
@@ -342,7 +344,7 @@ impl ApiState {
         Ok(removed)
     }
 
-    /// Changes a workload, and returns it as it is then.
+    /// Applies a change and returns the updated workload.
     async fn change_workload(&self, action: WorkloadAction, name: &Name) -> ApiResult {
         let outcome = self.propose(Action::Capability(action.into())).await?;
         let entry = if let Outcome::Done { version } = outcome { Some(version.0) } else { None };
@@ -363,7 +365,7 @@ impl ApiState {
     }
 }
 
-/// A workload of the cluster's state, as the API shows it. `certificates` are those of all workloads.
+/// Converts a workload in the cluster state to its API type. `certificates` covers all workloads.
 fn to_api_workload(
     state: &ClusterState,
     name: &Name,

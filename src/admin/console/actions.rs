@@ -1,6 +1,6 @@
-//! Acting from the console, and reading it from other machines: by tokens with a role. Actions are off unless the node
-//! is started with them. Each needs a reason, and is written to the cluster's audit before, and to the node's own
-//! afterwards.
+//! Console actions, and the role-based tokens that authorize actions and remote access. Actions are disabled unless the
+//! node's configuration enables them. Each action needs a reason. It is recorded in the cluster's audit log before it
+//! runs, and in the node's own audit log afterward.
 
 use std::{
     fs::{self, OpenOptions},
@@ -30,7 +30,7 @@ pub enum Role {
 }
 
 impl Role {
-    /// Its name in the file of tokens.
+    /// The role's name in the token file.
     pub const fn as_str(self) -> &'static str {
         match self {
             Self::Read => "read",
@@ -44,19 +44,19 @@ impl Role {
     }
 }
 
-/// The maximum number of tokens of one node: one for each operator, with room to spare.
+/// The maximum number of tokens per node. It comfortably allows one for each operator.
 const TOKENS_MAX: usize = 256;
 
-/// The largest file of tokens that is read.
+/// How much of the token file is read.
 const TOKENS_BYTES_MAX: u64 = 64 << 10;
 
-/// The length of a reason: not empty, and no more than the audit accepts.
+/// The allowed length of a reason. The upper bound is what the audit log accepts.
 const REASON_BYTES: std::ops::RangeInclusive<usize> = 4..=REASON_BYTES_MAX;
 
-/// Lines of the audit that the page shows.
+/// How many audit entries the page shows.
 const LINES: usize = 50;
 
-/// How much of the audit's end is read for them.
+/// How much of the end of the audit file is read to find those entries.
 const AUDIT_BYTES_READ: u64 = 64 << 10;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -71,12 +71,12 @@ pub enum OperatorAction {
     StepDown,
     /// Restart an actor.
     Restart {
-        /// The node; empty for the one whose console it is.
+        /// The node, or an empty string for the console's own node.
         node: String,
         /// The actor's path.
         path: String,
     },
-    /// Remove a remote relay for good (RP-49).
+    /// Permanently remove a remote relay (RP-49).
     Remove(String),
 }
 
@@ -99,7 +99,7 @@ impl OperatorAction {
         }
     }
 
-    /// As text, for the audit.
+    /// Describes the action for the audit log.
     pub fn describe(&self) -> String {
         match self {
             Self::Drain(relay) => format!("drain relay {relay}"),
@@ -124,12 +124,12 @@ impl OperatorAction {
         }
     }
 
-    /// The method of that request.
+    /// The HTTP method of the action's API request.
     pub const fn method(&self) -> &'static str {
         if matches!(self, Self::Remove(_)) { "DELETE" } else { "POST" }
     }
 
-    /// The body of that request.
+    /// The body of the action's API request.
     pub const fn body(&self) -> &'static str {
         match self {
             Self::Rebalance => "{\"dry_run\":false}",
@@ -153,17 +153,17 @@ pub struct ConsoleAuditEntry {
     pub by: String,
     pub action: String,
     pub reason: String,
-    /// `done`, or the code of the refusal.
+    /// `done`, or the error code.
     pub outcome: String,
-    /// Its trace, if it was started.
+    /// The trace ID, if the action was started.
     #[serde(default)]
     pub trace: Option<TraceId>,
 }
 
-/// The files for actions: tokens and audit.
+/// The paths of the console's token file and audit log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ActionFiles {
-    /// The file of tokens.
+    /// The token file.
     pub tokens: PathBuf,
     pub audit: PathBuf,
 }
@@ -173,15 +173,16 @@ fn unreadable(path: &Path, error: &io::Error) -> Failure {
 }
 
 impl ActionFiles {
-    /// The files in a data directory.
+    /// The standard paths inside a data directory.
     pub fn within(data: &Path) -> Self {
         Self { tokens: data.join("console.tokens"), audit: data.join("console.audit") }
     }
 
-    /// The action that a form requests, if its token allows that and it has a reason.
+    /// Parses the action that a form requests, and checks its token and reason.
     ///
     /// # Errors
-    /// `TOKEN_WRONG`, or what the form lacks.
+    ///
+    /// Returns `TOKEN_WRONG`, or a usage error if the form is incomplete.
     pub fn wanted(&self, form: &Query) -> Result<ActionRequest, Failure> {
         let by = self.authenticate(form.get("token"), Role::Act)?;
         let reason = form.get("reason").trim();
@@ -198,10 +199,11 @@ impl ActionFiles {
         Sessions::within(self.tokens.parent().unwrap_or(Path::new("")))
     }
 
-    /// The name of the token, if it is valid for this role. The key of a session is valid for every role.
+    /// Returns the token's name if the token has at least the role `min`. A session key is valid for every role.
     ///
     /// # Errors
-    /// `TOKEN_WRONG`, or that the file of tokens cannot be read.
+    ///
+    /// Returns `TOKEN_WRONG`, or an error if the token file cannot be read.
     pub fn authenticate(&self, token: &str, min: Role) -> Result<Name, Failure> {
         let word = min.as_str();
         let wrong = || {
@@ -222,7 +224,7 @@ impl ActionFiles {
         known.and_then(|(name, ..)| name.parse().ok()).ok_or_else(wrong)
     }
 
-    /// Name, role and hash of every token.
+    /// The name, role and hash of every token.
     fn known(&self) -> Result<Vec<(String, String, String)>, Failure> {
         let mut text = String::new();
         match fs::File::open(&self.tokens) {
@@ -247,10 +249,11 @@ impl ActionFiles {
         Ok(text.lines().filter_map(token).take(TOKENS_MAX).collect())
     }
 
-    /// Makes a token and keeps its hash. The token is returned only once.
+    /// Creates a token and stores its hash. The token itself cannot be retrieved later.
     ///
     /// # Errors
-    /// When there is one with that name, or the file cannot be written.
+    ///
+    /// Fails if a token with that name exists, or if the file cannot be written.
     pub fn make_token(&self, name: &Name, role: Role) -> Result<String, Failure> {
         let known = self.known()?;
         if known.iter().any(|(taken, ..)| taken == name.as_str()) {
@@ -265,10 +268,11 @@ impl ActionFiles {
         Ok(token)
     }
 
-    /// Writes an action and its result to the audit.
+    /// Appends an action and its result to the audit log.
     ///
     /// # Errors
-    /// When the audit cannot be written.
+    ///
+    /// Fails if the audit log cannot be written.
     pub fn note(&self, line: &ConsoleAuditEntry) -> Result<(), Failure> {
         tracing::warn!(by = %line.by, what = %line.action, reason = %line.reason, outcome = %line.outcome, "console action");
         let text =
@@ -276,7 +280,7 @@ impl ActionFiles {
         append(&self.audit, &format!("{text}\n"))
     }
 
-    /// The last lines of the audit, newest first.
+    /// The latest audit entries, newest first.
     pub fn lines(&self) -> Vec<ConsoleAuditEntry> {
         let read = || {
             use io::{Seek as _, SeekFrom};
@@ -287,7 +291,7 @@ impl ActionFiles {
             file.read_to_end(&mut end)?;
             io::Result::Ok(String::from_utf8_lossy(&end).into_owned())
         };
-        // Without the file there were no actions yet; a cut first line is skipped.
+        // A missing file means that there were no actions yet. A partial first line is skipped.
         let text = read().unwrap_or_default();
         text.lines().rev().filter_map(|line| serde_json::from_str(line).ok()).take(LINES).collect()
     }
@@ -299,8 +303,8 @@ fn append(path: &Path, text: &str) -> Result<(), Failure> {
         .map_err(|error| Failure::failed("FILE_UNWRITABLE", format!("could not write {}: {error}", path.display())))
 }
 
-/// Whether a request comes from a page of this console. Browsers say where a form was sent from, and other sites cannot
-/// change that.
+/// The CSRF check: whether a request comes from one of this console's pages. Browsers send the origin of a form, and
+/// other sites cannot forge it.
 pub fn is_same_site(origin: &str, host: &str, fetch_site: &str) -> bool {
     let from = origin.strip_prefix("http://").or_else(|| origin.strip_prefix("https://"));
     from.is_some_and(|from| !host.is_empty() && from == host) && (fetch_site.is_empty() || fetch_site == "same-origin")

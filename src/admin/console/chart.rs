@@ -1,4 +1,4 @@
-//! Small pictures in SVG, drawn as text. Colours come from the style sheet by class, so that they follow light and dark.
+//! Small SVG charts, built as strings. Colors come from CSS classes, so that they follow the light and dark themes.
 
 pub mod matrix;
 pub mod past;
@@ -11,11 +11,11 @@ use std::fmt::Write as _;
 
 use maud::{Markup, PreEscaped};
 
-/// The size of a sparkline, in pixels of the page.
+/// The size of a sparkline, in CSS pixels.
 const SPARK_WIDTH: usize = 118;
 const SPARK_HEIGHT: usize = 18;
 
-/// The last seconds as a line over its area, scaled to the highest value; without any events it is flat.
+/// Draws recent per-second values as a filled line, scaled to the maximum. The line is flat if there were no events.
 pub fn sparkline(stats: &[u32], what: &str) -> Markup {
     let max = stats.iter().copied().max().unwrap_or(0);
     let last = stats.len().saturating_sub(1).max(1);
@@ -25,7 +25,7 @@ pub fn sparkline(stats: &[u32], what: &str) -> Markup {
     for (at, figure) in stats.iter().enumerate() {
         let x = at as f64 * width / last as f64;
         let y = height - 1.0 - f64::from(*figure) * (height - 2.5) / f64::from(max.max(1));
-        // Writing into a string does not fail.
+        // Writing to a String cannot fail.
         let _ = write!(line, "{}{x:.0},{y:.1}", if at == 0 { "M" } else { "L" });
     }
     let quiet = if max == 0 { " quiet" } else { "" };
@@ -36,7 +36,7 @@ pub fn sparkline(stats: &[u32], what: &str) -> Markup {
     ))
 }
 
-/// A share from 0 to 1 as a bar.
+/// Draws a fraction from 0 to 1 as a bar.
 pub fn bar(share: f64, class: &str) -> Markup {
     let width = (share.clamp(0.0, 1.0) * 48.0).max(if share > 0.0 { 1.0 } else { 0.0 });
     PreEscaped(format!(

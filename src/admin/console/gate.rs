@@ -1,4 +1,4 @@
-//! Lets the console finish its requests before a handover, while new connections wait in the backlog.
+//! Pauses the console for a handover: open requests finish, while new connections wait in the listen backlog.
 
 use std::{io, net::SocketAddr, sync::Mutex, time::Duration};
 
@@ -9,23 +9,23 @@ use tokio::{
     time::{Instant, sleep_until, timeout},
 };
 
-/// How long a client that has just been accepted gets for its handshake and its request.
+/// How long a newly accepted client has to complete its handshake and send its request.
 const REQUEST_GRACE: Duration = Duration::from_millis(200);
 
-/// The clients of the ingress wait for as long as the console does.
+/// The timeout for closing the gate. The ingress's clients wait for as long as the console does.
 const CLOSE_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// It is open at first.
+/// Controls whether the console accepts connections. It starts out open.
 #[derive(Debug, Default)]
 pub(super) struct Gate {
     is_closed: watch::Sender<bool>,
     accepted_at: Mutex<Option<Instant>>,
-    /// Each request that is being answered holds it for reading.
+    /// Each request in progress holds a read lock.
     requests: RwLock<()>,
 }
 
 impl Gate {
-    /// The next connection, once the gate is open. None is lost if this future is dropped.
+    /// Accepts the next connection once the gate is open. This is cancel safe.
     pub(super) async fn accept(&self, listener: &TcpListener) -> io::Result<(TcpStream, SocketAddr)> {
         let mut is_closed = self.is_closed.subscribe();
         loop {
@@ -41,12 +41,12 @@ impl Gate {
         }
     }
 
-    /// [`Self::close`] waits while this is held.
+    /// Marks a request as in progress. [`Self::close`] waits until the guard is dropped.
     pub(super) async fn request(&self) -> RwLockReadGuard<'_, ()> {
         self.requests.read().await
     }
 
-    /// Stops accepting, and waits for the answers to the clients that are in.
+    /// Stops accepting connections, and waits for the accepted clients to get their responses.
     pub(super) async fn close(&self) {
         self.is_closed.send_replace(true);
         let accepted_at = *lock(&self.accepted_at);

@@ -1,9 +1,9 @@
-//! Every table is defined once, as a [`Grid`]. The browser renders it in `html/table.rs`, the terminal console in
-//! `terminal/draw.rs`, and commands in `grid/text.rs`.
+//! Output-independent tables. Every table is defined once as a [`Grid`], and is rendered for the browser by
+//! `html/table.rs`, for the terminal console by `terminal/draw.rs`, and for commands by `grid/text.rs`.
 //!
-//! - `cell`: the text of a cell or a line, with its styles, links and pictures
-//! - `table`: the grid, and how its columns are defined
-//! - `text`: grids as commands print them
+//! - `cell`: the content of a cell or a line, with its styles, links and charts
+//! - `table`: the grid type and its column builder
+//! - `text`: renders grids for commands
 //! - the other modules: the grids of each page
 
 pub mod actors;

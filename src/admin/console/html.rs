@@ -1,4 +1,4 @@
-//! The pages, one file each, and one frame around all. Readable without scripts or styles.
+//! The console's HTML pages, with one module per page and a shared frame. They are readable without JavaScript or CSS.
 
 pub mod actions;
 pub mod actor;
@@ -25,7 +25,7 @@ pub use frame::{Frame, failure, inner, page};
 
 use super::page::Page;
 
-/// Every page. The browser's bar arranges them in tabs, in `frame.rs`.
+/// All pages. `frame.rs` groups them into the tabs of the navigation bar.
 pub const PAGES: &[Page] = &[
     overview::PAGE,
     traffic::LINKS,

@@ -1,5 +1,5 @@
-//! The console's listener: unencrypted and open to everybody on loopback; from other machines with a token, over TLS
-//! with the operator's certificate.
+//! The console's listener and authentication. Loopback clients need neither TLS nor a token. Remote clients need a
+//! token, and connect over TLS with the operator's certificate.
 
 use std::{io, net::SocketAddr, sync::Arc, time::Duration};
 
@@ -20,29 +20,29 @@ use super::{
     gate::Gate,
 };
 
-/// How long a handshake may take: a few round trips over a slow line.
+/// The TLS handshake timeout. It allows a few round trips over a slow connection.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The maximum number of concurrent handshakes; more wait in the system's queue.
+/// The maximum number of concurrent handshakes. Further connections wait in the listen backlog.
 const HANDSHAKES_MAX: usize = 64;
 
-/// The pause after a failed accept, such as when there are no descriptors left.
+/// The delay after a failed accept, for example when the process is out of file descriptors.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(200);
 
-/// The delay of the answer to a wrong token, so that guessing is slow.
+/// How long the response to a wrong token is delayed, to slow down guessing.
 const WRONG_TOKEN_DELAY: Duration = Duration::from_secs(1);
 
-/// The maximum number of wrong tokens that wait; more are refused at once.
+/// The maximum number of delayed responses to wrong tokens. Further wrong tokens are rejected immediately.
 const WRONG_TOKENS_MAX: usize = 16;
 
-/// A connection, encrypted or not.
+/// A connection, with or without TLS.
 pub(super) trait Stream: AsyncRead + AsyncWrite + Unpin + Send {}
 
 impl<T: AsyncRead + AsyncWrite + Unpin + Send> Stream for T {}
 
 type Arrived = (Box<dyn Stream>, SocketAddr);
 
-/// Where connections come from.
+/// The remote address of a connection.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Peer(pub(super) SocketAddr);
 
@@ -68,13 +68,13 @@ impl TlsListener {
         Self { listener, gate, tls, handshakes: Arc::new(Semaphore::new(HANDSHAKES_MAX)), done, ready }
     }
 
-    /// Handshakes run in tasks of their own, so that a slow one does not delay others.
+    /// Runs a TLS handshake in its own task, so that a slow handshake does not delay others.
     fn greet(&self, certified: TlsAcceptor, tcp: TcpStream, from: SocketAddr, permit: OwnedSemaphorePermit) {
         let ready = self.ready.clone();
         tokio::spawn(async move {
             let _permit = permit;
             match timeout(HANDSHAKE_TIMEOUT, certified.accept(tcp)).await {
-                // The listener may be closed meanwhile.
+                // The listener may have been closed in the meantime.
                 Ok(Ok(stream)) => drop(ready.send((Box::new(stream), from)).await),
                 Ok(Err(error)) => tracing::debug!(%from, %error, "TLS handshake failed"),
                 Err(_) => tracing::debug!(%from, "TLS handshake timed out"),
@@ -118,7 +118,7 @@ impl Listener for TlsListener {
 /// The sender of a request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Requester {
-    /// A user of this host.
+    /// A user on this host.
     Local,
     /// The name of a token.
     Token(String),
@@ -136,10 +136,12 @@ impl Authenticator {
         Self { actions, wrong: Arc::new(Semaphore::new(WRONG_TOKENS_MAX)) }
     }
 
-    /// The sender of a request from this address, with this header `authorization`.
+    /// Identifies the sender of a request from its address and its `Authorization` header.
     ///
     /// # Errors
-    /// `TOKEN_MISSING`, `TOKEN_WRONG` after a while, or `TOKEN_RATE_LIMITED` when too many are wrong at a time.
+    ///
+    /// Returns `TOKEN_MISSING`, `TOKEN_WRONG` after a delay, or `TOKEN_RATE_LIMITED` if too many wrong tokens arrive
+    /// concurrently.
     pub(super) async fn visitor(&self, from: SocketAddr, authorization: &str) -> Result<Requester, Failure> {
         if from.ip().to_canonical().is_loopback() {
             return Ok(Requester::Local);
@@ -159,7 +161,7 @@ impl Authenticator {
         }
     }
 
-    /// Delays the answer to a wrong token.
+    /// Delays the response to a wrong token.
     pub(super) async fn wait(&self) -> Result<(), Failure> {
         let Ok(_permit) = self.wrong.try_acquire() else {
             return Err(Failure::refused("TOKEN_RATE_LIMITED", "too many wrong tokens were sent to this console")
@@ -170,7 +172,7 @@ impl Authenticator {
     }
 }
 
-/// The token in a header `authorization`: a bearer token, or the password that a browser asks for.
+/// Extracts the token from an `Authorization` header: either a bearer token or the password of basic authentication.
 pub(super) fn token_in(authorization: &str) -> Option<String> {
     let (scheme, rest) = authorization.split_once(' ')?;
     let rest = rest.trim();
@@ -185,7 +187,7 @@ pub(super) fn token_in(authorization: &str) -> Option<String> {
     (!password.is_empty()).then(|| password.to_owned())
 }
 
-/// Decodes base 64; none if it is invalid.
+/// Decodes Base64, or returns `None` if it is invalid.
 fn base64(text: &str) -> Option<Vec<u8>> {
     const SIGNS: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/";
     let mut bits = 0_u32;
@@ -232,7 +234,7 @@ mod tests {
         assert_eq!(visit("").await.unwrap_err().code, "TOKEN_MISSING");
         assert_eq!(visit("Bearer guess").await.unwrap_err().code, "TOKEN_WRONG");
         assert_eq!(visit(&format!("Bearer {token}")).await.unwrap(), Requester::Token("ann".into()));
-        // With many guesses at a time the others are refused at once.
+        // With too many concurrent guesses, further guesses are rejected immediately.
         let _busy = Arc::clone(&authenticator.wrong).try_acquire_many_owned(WRONG_TOKENS_MAX as u32).unwrap();
         assert_eq!(visit("Bearer guess").await.unwrap_err().code, "TOKEN_RATE_LIMITED");
     }

@@ -1,4 +1,5 @@
-//! Metrics in Prometheus' text format: names by its conventions, base units, few labels.
+//! Exports a node's metrics in the Prometheus text format. They follow its naming conventions, use base units, and have
+//! few labels.
 
 pub mod summary;
 mod totals;
@@ -19,27 +20,28 @@ use self::totals::ActorCounts;
 pub use self::totals::Totals;
 use crate::model::node_stats::NodeStats;
 
-/// What a node knows of servers.
+/// A node's data about health-checked servers.
 #[derive(Debug, Default)]
 pub struct Servers<'a> {
-    /// What the cluster has agreed on, on control nodes.
+    /// The cluster's verdicts. Only available on control nodes.
     pub verdicts: BTreeMap<Name, Option<Verdict>>,
     /// The node's own probes.
     pub probes: Option<&'a Prober>,
 }
 
-/// What a node knows of workloads.
+/// A node's data about workloads.
 #[derive(Debug, Default)]
 pub struct Workloads {
-    /// Those that it may run, each with what its replica uses, if it runs one.
+    /// The workloads that the node may run, each with the resource usage of its local replica, if there is one.
     pub replicas: BTreeMap<Name, Option<ReplicaUsage>>,
-    /// The HTTP requests that it has passed on.
+    /// The HTTP requests that the node has proxied.
     pub requests: RequestCounts,
-    /// When the certificate expires that it shows for each host name, in seconds since 1970.
+    /// The expiry of the certificate that the node serves for each host name, as a Unix time in seconds.
     pub certificates: BTreeMap<String, u64>,
 }
 
-/// The metrics of a node. Actors are summed by behavior: a label for each path would be thousands.
+/// Renders a node's metrics. Actors are aggregated by behavior, because a label per path would mean thousands of
+/// series.
 pub fn text(
     stats: &NodeStats,
     rows: &[ActorRow],
@@ -319,7 +321,7 @@ mod tests {
     use super::*;
     use crate::model::node_stats::CircuitStats;
 
-    /// The rules of Prometheus' own linter: the name of a metric shows its kind.
+    /// Checks the rules of the Prometheus linter: a metric's name must match its type.
     #[test]
     fn names_follow_the_conventions() {
         let card = crate::model::fleet_checks::tests::card("web", 0);
@@ -456,7 +458,7 @@ mod tests {
         };
         let mut stats = crate::model::fleet_checks::tests::card("web", 0).heard.stats.unwrap();
         let mut totals = Totals::default();
-        // Scrapes: actors with their turns, circuits with their moves, and then the turns, restarts and moves shown.
+        // Each row is one scrape: the actors' turns, the circuits' moves, and the expected turns, restarts and moves.
         for (actors, circuits, turns, restarts, moves) in [
             (&[("a", 10), ("b", 5)][..], &[(900, 2), (901, 1)][..], 15, 2, [2, 1]),
             (&[("b", 6)], &[(901, 3)], 16, 2, [2, 3]),

@@ -1,11 +1,11 @@
-//! What an operator does in the console. Each operation is a command of this program, so the console has no second
-//! implementation of any of them.
+//! The operations that an operator can run from the console. Each operation runs a `postroad` command, so the console
+//! does not reimplement any of them.
 //!
-//! - `catalog`: the operations, each with its command and the arguments that its form has
-//! - `inputs`: what the command line says about those arguments
-//! - `form`: a form for one subject, and the command that its values stand for
-//! - `runner`: runs that command as a process, and passes its lines and questions on
-//! - [`dialogue`]: what such a process and the console say to each other
+//! - `catalog`: the operations, each with its command and form fields
+//! - `inputs`: derives the form fields from the command-line definitions
+//! - `form`: the form for one subject, and the command built from its values
+//! - `runner`: runs that command as a subprocess, and relays its output and prompts
+//! - [`dialogue`]: the protocol between the console and that subprocess
 
 pub(super) mod catalog;
 pub mod dialogue;
@@ -15,7 +15,7 @@ pub(super) mod runner;
 
 pub use self::inputs::{describe_commands_by, missing_arguments};
 
-/// The paths of all operations, for the test that each needs its right.
+/// The paths of all operations, for the test that each requires authorization.
 pub fn operation_paths() -> Vec<String> {
     catalog::OPERATIONS.iter().map(|operation| operation.form_of("").0).collect()
 }

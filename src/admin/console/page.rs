@@ -1,4 +1,4 @@
-//! The definition of a page: its address, its keys, and how a browser and the terminal show it.
+//! Defines [`Page`]: a console page's path, its keyboard shortcuts, and how the browser and the terminal render it.
 
 use maud::Markup;
 use postroad_host::output::{errors::Failure, result::Output};
@@ -7,37 +7,37 @@ use serde::de::DeserializeOwned;
 use super::grid::Grid;
 use crate::{api::compat::tolerant, model::query::Query};
 
-/// A page. Its model is at the same path of the API, below `/api/console`.
+/// A console page. The API serves its model at the same path under `/api/console`.
 #[derive(Debug)]
 pub struct Page {
-    /// Its path in a browser. Capitals at the end are a parameter: `/actor/PATH`.
+    /// The path in a browser. A trailing uppercase segment is a parameter, as in `/actor/PATH`.
     pub path: &'static str,
-    /// Its name in the bar.
+    /// The name in the navigation bar.
     pub name: &'static str,
-    /// The key that opens it in a browser, after `g`. Without one it is not in the bar.
+    /// The browser shortcut, pressed after `g`. A page without one is not in the navigation bar.
     pub key: Option<char>,
-    /// The key that opens it in the terminal. Without one it is not in the bar.
+    /// The terminal shortcut. A page without one is not in the terminal's navigation bar.
     pub terminal_key: Option<char>,
-    /// Whether it is a list of the whole fleet that `q` in its query filters.
+    /// Whether the page is a cluster-wide list that can be filtered with the `q` query parameter.
     pub has_filter: bool,
-    /// Whether it shows one node, so that links between such pages keep the node.
+    /// Whether the page is about one node. Links between such pages keep the selected node.
     pub of_a_node: bool,
-    /// What a browser's page always asks the API for, as key and value, beside the filters of its address.
+    /// A query parameter that the browser page always sends to the API, in addition to the filters in its URL.
     pub asks: Option<(&'static str, &'static str)>,
-    /// Renders its title and its HTML from the API's answer. It is `None` for a page that needs more than that answer.
+    /// Renders the title and HTML from the API response. `None` for a page that needs more than that response.
     pub html: Option<ToHtml>,
-    /// Its tables in the terminal, if it is shown there.
+    /// Builds the page's tables for the terminal, if the page is available there.
     pub grids: Option<ToGrids>,
 }
 
-/// Makes the title and the HTML of what the API says.
+/// Renders a title and HTML from an API response.
 pub type ToHtml = fn(&Output, &Query) -> Result<(String, Markup), Failure>;
 
-/// Makes the tables of what the API says.
+/// Builds tables from an API response.
 pub type ToGrids = fn(&Output) -> Result<Vec<Grid>, Failure>;
 
 impl Page {
-    /// A page without any of these.
+    /// A page with all fields empty, for use as a default.
     pub const EMPTY: Self = Self {
         path: "",
         name: "",
@@ -50,7 +50,7 @@ impl Page {
         grids: None,
     };
 
-    /// Whether it is the page at a path.
+    /// Whether `path` matches this page.
     pub fn is_at(&self, path: &str) -> bool {
         let path = path.trim_end_matches('/');
         match self.path.rsplit_once('/') {
@@ -62,7 +62,7 @@ impl Page {
     }
 }
 
-/// The path of the API for the page at `path`.
+/// The API path for the page at `path`.
 pub fn api_path(path: &str) -> String {
     match path.trim_end_matches('/') {
         "" => "/api/console/overview".to_owned(),
@@ -70,12 +70,13 @@ pub fn api_path(path: &str) -> String {
     }
 }
 
-/// The model of a page from the API's answer.
+/// Deserializes a page's model from an API response.
 ///
 /// # Errors
-/// When the answer is from a release with another model.
+///
+/// Fails if the response comes from a release with an incompatible model.
 pub fn read<T: DeserializeOwned>(output: &Output) -> Result<T, Failure> {
-    // Read in place: a page of ten thousand actors is not copied once more.
+    // Read by reference, to avoid another copy of a page with ten thousand actors.
     let page = match tolerant::read(&output.data) {
         Ok((_, unknown)) if unknown.is_incomplete => {
             Err(format!("unknown values: {}", Vec::from_iter(unknown.values).join(", ")))

@@ -1,12 +1,12 @@
-//! Sentences in lines that fit a terminal.
+//! Wraps text to fit a terminal, without breaking commands across lines.
 
 use postroad_cluster::printable::plain_words;
 use postroad_host::output::table::COLUMNS_MAX;
 
-/// The text in lines of at most [`COLUMNS_MAX`] columns. The first begins with `mark`, which may have colours, and the
-/// others are indented as far. A command stays in one line, because people copy it.
+/// Wraps text to at most [`COLUMNS_MAX`] columns. The first line starts with `mark`, which may contain color codes, and
+/// the other lines are indented to match. A command is never split, because people copy it.
 pub fn wrap(mark: &str, text: &str) -> Vec<String> {
-    // Every escape code of a style ends with `m`.
+    // Every style escape sequence ends with `m`.
     let shown = |(at, part): (usize, &str)| {
         if at == 0 { part } else { part.split_once('m').map_or("", |halves| halves.1) }.chars().count()
     };
@@ -31,7 +31,7 @@ pub fn wrap(mark: &str, text: &str) -> Vec<String> {
     lines
 }
 
-/// The words of a text. A command follows a colon and ends with its clause, and is one piece.
+/// Splits text into words. A command counts as one word. It starts after a colon and runs to the end of its clause.
 fn pieces(text: &str) -> Vec<String> {
     let mut pieces = Vec::<String>::new();
     let mut is_command = false;

@@ -1,14 +1,15 @@
-//! The console's HTTP server: pages and their JSON at the same addresses, and a stream for each open page.
+//! The console's HTTP server. It serves each page as HTML or JSON at the same URL, and streams updates to open pages.
 //!
-//! A page of another site must not read the console through a user's browser: so a request must be addressed to a name
-//! of this host, and answers forbid frames, foreign scripts and caching.
+//! Other websites must not be able to read the console through a user's browser. Requests must therefore be addressed
+//! to a name of this host, and responses forbid framing, third-party scripts and caching.
 //!
-//! - `pages`: a page as HTML or JSON, a recording, and the metrics
+//! - `pages`: pages as HTML or JSON, recordings, and metrics
 //! - `live`: the stream that updates an open page
-//! - `overview`, `workload`: the pages that are made of several answers
-//! - `operating`: the forms of operations, and what only operators may ask for
-//! - `acting`: the forms of the page Act
-//! - `source`: where the answers come from; `afar`: the console on an operator's machine
+//! - `overview`, `workload`: pages that combine several API responses
+//! - `operating`: operation forms, and the requests that only operators may make
+//! - `acting`: the forms of the Act page
+//! - `source`: where the data comes from
+//! - `afar`: the console on an operator's machine
 
 mod acting;
 #[doc(hidden)]
@@ -52,7 +53,7 @@ use crate::{
     model::query::{Query, decode},
 };
 
-/// The maximum number of concurrent requests; more wait, so that many browsers do not slow the node down.
+/// The maximum number of concurrent requests. Further requests wait, so that many browsers cannot slow the node down.
 const ANSWERED_MAX: usize = 8;
 
 pub const STYLE: &str = concat!(
@@ -77,7 +78,7 @@ struct Console {
 }
 
 impl Console {
-    /// `flags` are those by which a command reaches the same cluster.
+    /// `flags` are the flags that point a command at the same cluster.
     fn new(source: Source, flags: Vec<OsString>) -> Self {
         Self {
             source,
@@ -94,7 +95,7 @@ impl Console {
     }
 }
 
-/// A listening console.
+/// A running console server.
 #[derive(Debug)]
 pub struct ConsoleServer {
     pub address: SocketAddr,
@@ -103,12 +104,12 @@ pub struct ConsoleServer {
 }
 
 impl ConsoleServer {
-    /// Stops it at once. What a command has asked of the cluster goes on there.
+    /// Stops the server immediately. Changes that a command already requested continue in the cluster.
     pub fn stop(self) {
         self.server.abort();
     }
 
-    /// In a handover: answers the clients that it has accepted, and leaves new ones in the backlog.
+    /// Pauses the server for a handover. Accepted clients are served, and new connections wait in the backlog.
     pub async fn pause(&self) {
         self.gate.close().await;
     }
@@ -122,7 +123,8 @@ impl ConsoleServer {
 /// Serves the console at `address`. It allows actions if `may_act` is set, and uses TLS if `certified` is given.
 ///
 /// # Errors
-/// When the address cannot be used.
+///
+/// Fails if the address cannot be bound.
 #[allow(clippy::unused_async, reason = "its signature is released, and it needs a runtime")]
 pub async fn serve(
     address: SocketAddr,
@@ -137,7 +139,7 @@ pub async fn serve(
     };
     let (listener, keeping) = handover::kept::tcp(address).map_err(failed)?;
     let address = listener.local_addr().map_err(failed)?;
-    // While the port was free, another user's page may have been served from it, and have read a browser's key.
+    // While the port was free, another user could have served a page from it and read a browser's key.
     if !keeping.is_claimed() {
         actions.sessions().end_all().map_err(failed)?;
     }
@@ -158,7 +160,7 @@ pub async fn serve(
     Ok(ConsoleServer { address, gate, server })
 }
 
-/// Whether a request is addressed to this host by a name that nobody else can define.
+/// Whether the `Host` header is a name that nobody else can control, which prevents DNS rebinding.
 pub fn is_ours(host: &str) -> bool {
     let name = match host.rsplit_once(':') {
         Some((name, port)) if port.bytes().all(|byte| byte.is_ascii_digit()) => name,
@@ -179,7 +181,7 @@ async fn answer(State(console): State<Console>, ConnectInfo(from): ConnectInfo<P
              form-action 'self'; base-uri 'none'; frame-ancestors 'none'",
         ),
         ("x-content-type-options", "nosniff"),
-        // Without a referrer browsers would send the origin of the action form as "null".
+        // With `no-referrer`, browsers would send "null" as the action form's origin.
         ("referrer-policy", "same-origin"),
         ("cross-origin-resource-policy", "same-origin"),
     ] {
@@ -197,7 +199,7 @@ async fn route(console: Console, Peer(from): Peer, request: Request) -> Response
         Ok(visitor) => visitor,
         Err(failure) => return stranger(from, &failure),
     };
-    // A request with a token does not come from another site: a browser has no token for such a site's name.
+    // A request with a token cannot come from another site, because a browser has no token for that site's name.
     if visitor == Requester::Local && !is_ours(host) {
         let failure = Failure::refused("HOST_FOREIGN", "the console answers only requests addressed to this host")
             .hint("Use http://127.0.0.1 and its port");
@@ -242,7 +244,7 @@ async fn route(console: Console, Peer(from): Peer, request: Request) -> Response
             Source::Afar(afar) => to(&afar.node_address("/metrics")),
         },
         _ if path.starts_with("/live/") => console.follow(path["/live".len()..].to_owned(), query),
-        // The search for a trace, which works without scripts.
+        // The trace search form, which works without JavaScript.
         "/trace" => to(&Query::default().address(&format!("/trace/{}", query.get("id").trim()))),
         _ if path.starts_with("/recording/") => console.recording(&path, &query).await,
         _ if wants_json || path.starts_with("/api/") => {
@@ -252,7 +254,7 @@ async fn route(console: Console, Peer(from): Peer, request: Request) -> Response
     }
 }
 
-/// Asks a client without a valid token for one.
+/// Responds to a client that has no valid token, and asks it to authenticate.
 fn stranger(from: SocketAddr, failure: &Failure) -> Response {
     tracing::info!(%from, code = %failure.code, "console access denied");
     let status =

@@ -1,6 +1,8 @@
-//! The keys that `console --web` makes on a node's own host. Each lets a browser operate for some hours.
+//! The session keys that `console --web` creates on a node's own host. Each gives a browser operator access for a
+//! limited time.
 //!
-//! They are in a file, so that they outlast a reload. Whoever may write it can also reach the API's socket.
+//! Sessions are stored in a file, so that they survive a reload. Anyone who can write that file can also access the API
+//! socket.
 
 use std::{
     fs::{self, OpenOptions},
@@ -17,23 +19,23 @@ use postroad_core::{
 };
 use postroad_host::{output::errors::Failure, system::entropy::SystemEntropy};
 
-/// A working day, so that a key in a forgotten terminal is of no use the next morning.
+/// One working day, so that a key left in a forgotten terminal is useless the next morning.
 pub const LIFETIME: Duration = Duration::from_hours(12);
 
-/// A new session ends the oldest of so many.
+/// The maximum number of sessions. Beyond that, a new session evicts the oldest.
 const SESSIONS_MAX: usize = 64;
 
-/// More than that many sessions need.
+/// Enough for the maximum number of sessions.
 const FILE_BYTES_MAX: u64 = 16 << 10;
 
-/// A new token or key.
+/// Generates a random token or key.
 pub(super) fn new_secret() -> String {
     let mut bytes = [0; 24];
     SystemEntropy.fill(&mut bytes);
     RecordingFile::to_hex(&bytes)
 }
 
-/// The hash that is kept of a token or a key: 192 random bits need no salt.
+/// The stored hash of a token or key. 192 random bits need no salt.
 pub(super) fn hash(secret: &str) -> String {
     RecordingFile::to_hex(&postroad_trust::sha256(&[b"postroad console token", secret.as_bytes()]))
 }
@@ -61,15 +63,16 @@ impl Session {
 pub struct Sessions(PathBuf);
 
 impl Sessions {
-    /// Those of the node with this data directory.
+    /// The sessions of the node with this data directory.
     pub fn within(data: &Path) -> Self {
         Self(data.join("console.sessions"))
     }
 
-    /// Makes a key for this user, and keeps its hash.
+    /// Creates a key for this user and stores its hash.
     ///
     /// # Errors
-    /// When the file cannot be written.
+    ///
+    /// Fails if the file cannot be written.
     pub fn begin(&self, user: &Name, now: WallTime) -> Result<String, Failure> {
         let key = new_secret();
         let mut text = Session { user: user.clone(), expires: now.after(LIFETIME), hash: hash(&key) }.line();
@@ -81,7 +84,7 @@ impl Sessions {
         Ok(key)
     }
 
-    /// The user of a key, while it is valid.
+    /// The user that a key belongs to, if the key is still valid.
     pub(super) fn user_of(&self, key: &str, now: WallTime) -> Option<Name> {
         let hash = hash(key);
         self.valid(now).into_iter().find(|session| session.hash == hash).map(|session| session.user)
@@ -94,7 +97,7 @@ impl Sessions {
         }
     }
 
-    /// The newest first. A file that is unreadable or open to other users has none.
+    /// The valid sessions, newest first. Empty if the file is unreadable or accessible to other users.
     fn valid(&self, now: WallTime) -> Vec<Session> {
         let read = || -> io::Result<String> {
             let file = fs::File::open(&self.0)?;
@@ -108,7 +111,7 @@ impl Sessions {
         text.lines().filter_map(Session::parse).filter(|session| session.expires > now).collect()
     }
 
-    /// The node never reads half a file.
+    /// Replaces the file atomically, so that the node never reads a partial file.
     fn replace(&self, text: &str) -> io::Result<()> {
         let next = self.0.with_extension(format!("sessions.{}", std::process::id()));
         let mut file = OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&next)?;

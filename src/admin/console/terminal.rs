@@ -1,8 +1,8 @@
-//! The console in a terminal, with the same pages. A thread of its own sends requests to the node, so that keys work at
-//! once whatever the node does.
+//! The terminal console, which has the same pages as the web console. Requests run on a separate thread, so that keys
+//! respond immediately even if the node does not.
 //!
-//! - [`screen`]: the open page, and what each key does; pure
-//! - [`draw`]: a screen as cells of the terminal
+//! - [`screen`]: the UI state and key handling, without I/O
+//! - [`draw`]: renders that state to the terminal
 
 mod draw;
 mod screen;
@@ -34,18 +34,18 @@ use ratatui::{
 use self::screen::{PageAnswer, Screen};
 use crate::api::client::Client;
 
-/// How often the open page is requested.
+/// How often the open page is polled.
 const ASK_EVERY: Duration = Duration::from_secs(1);
 
-/// How long the screen waits for a key until it is drawn again, so that new pages are shown soon.
+/// How long to wait for a key before redrawing, so that new responses appear promptly.
 const DRAW_EVERY: Duration = Duration::from_millis(50);
 
-/// Restores the terminal however the console ends.
+/// Restores the terminal on drop, no matter how the console exits.
 struct Restore;
 
 impl Drop for Restore {
     fn drop(&mut self) {
-        // A closed terminal needs no restoring.
+        // A closed terminal does not need to be restored.
         let _ = disable_raw_mode();
         let _ = execute!(stdout(), Show, LeaveAlternateScreen);
     }
@@ -59,13 +59,14 @@ fn failed(error: &io::Error) -> Failure {
 /// Runs the console until the user quits.
 ///
 /// # Errors
-/// When the terminal cannot be used.
+///
+/// Fails if the terminal cannot be used.
 pub fn run(client: Client, node: Option<String>) -> Result<(), Failure> {
     enable_raw_mode().map_err(|error| failed(&error))?;
     let _restore = Restore;
     execute!(stdout(), EnterAlternateScreen).map_err(|error| failed(&error))?;
     let terminal = Terminal::new(CrosstermBackend::new(stdout())).map_err(|error| failed(&error))?;
-    // Its own drop panics when the terminal is closed, and only shows the cursor, which `Restore` does too.
+    // Its `Drop` panics if the terminal is closed. It only shows the cursor, which `Restore` also does.
     let mut terminal = ManuallyDrop::new(terminal);
     let mut screen = Screen::new(node);
     let wanted = Arc::new(Mutex::new(screen.address()));
@@ -73,7 +74,7 @@ pub fn run(client: Client, node: Option<String>) -> Result<(), Failure> {
     let (nudge, nudged) = channel();
     let asked = Arc::clone(&wanted);
     thread::spawn(move || ask(&client, &asked, &answers, &nudged));
-    // Keys that the screen has not taken yet wait in the terminal's own buffer.
+    // Unprocessed keys wait in the terminal's own buffer.
     let (events, typed) = sync_channel(0);
     thread::spawn(move || read_events(&events));
     loop {
@@ -92,19 +93,20 @@ pub fn run(client: Client, node: Option<String>) -> Result<(), Failure> {
         let mut wanted = wanted.lock().unwrap_or_else(PoisonError::into_inner);
         if *wanted != address {
             *wanted = address;
-            // The thread ends with the console.
+            // The thread only exits when the console does.
             let _ = nudge.send(());
         }
     }
 }
 
-/// Reads the terminal until the console ends. This needs a thread of its own: once the terminal is closed, crossterm
-/// reads it in an endless loop, and under `su -c` no signal ends the process. The next drawing fails and ends it.
+/// Reads terminal events until the console exits. This needs its own thread, because crossterm loops forever once the
+/// terminal is closed, and under `su -c` no signal kills the process. The next draw then fails, which exits the
+/// console.
 fn read_events(events: &SyncSender<io::Result<Event>>) {
     while events.send(event::read()).is_ok() {}
 }
 
-/// Requests the open page repeatedly, and at once when another one is opened, until the console ends.
+/// Polls the open page until the console exits. Polls immediately when another page is opened.
 fn ask(client: &Client, wanted: &Mutex<String>, answers: &Sender<PageAnswer>, nudged: &Receiver<()>) {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let Ok(runtime) = runtime else { return };

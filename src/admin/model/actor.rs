@@ -1,4 +1,5 @@
-//! One actor: what it is doing, its state and what the last turn changed, its last messages, and its past.
+//! The model for one actor's page: its current activity, its state and what the last turn changed, its recent messages,
+//! and its earlier states.
 
 use postroad_core::time::WallTime;
 use postroad_runtime::inspect::{ActorView, JournalEntryView, StateView};
@@ -7,16 +8,16 @@ use serde_json::Value;
 
 use super::state::{self, Lines};
 
-/// Messages that are shown by default.
+/// How many messages are shown by default.
 pub const MESSAGES: usize = 40;
 
-/// The maximum: all that a journal keeps.
+/// The maximum number of messages, which is everything that a journal keeps.
 pub const MESSAGES_MAX: usize = postroad_core::limits::JOURNAL_ENTRIES_MAX;
 
-/// A state of the past.
+/// An earlier state of the actor.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Past {
-    /// The number of the event before it.
+    /// The number of the event that produced this state.
     pub number: u64,
     /// That event.
     pub message: Option<JournalEntryView>,
@@ -28,57 +29,57 @@ pub struct Past {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Shown {
-    /// None: it has not started.
+    /// No state, because the actor has not started.
     #[default]
     Nothing,
-    /// The published one.
+    /// The currently published state.
     Published,
-    /// The last one before its end.
+    /// The last state before the actor stopped.
     PostMortem,
-    /// One of the past.
+    /// An earlier state.
     Past,
 }
 
-/// The input of the page, besides the actor's own view.
+/// The inputs for the page, in addition to the actor's view.
 #[derive(Clone, Debug, Default)]
 pub struct Facts {
     pub published: Option<StateView>,
     /// The last messages, oldest first.
     pub messages: Vec<JournalEntryView>,
-    /// The events whose states can be recomputed, first and last.
+    /// The first and last event whose states can be recomputed.
     pub known: Option<(u64, u64)>,
-    /// The requested event, with the state after it and the one before it.
+    /// The requested event, the state after it, and the state before it.
     pub past: Option<(u64, Result<Value, String>, Option<Value>)>,
-    /// The state one event before the published one, for the difference.
+    /// The state one event before the published state, for the diff.
     pub before: Option<Value>,
 }
 
-/// The page.
+/// The model for an actor's page.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Actor {
     pub node: String,
-    /// The time of the page.
+    /// When the page was built.
     pub now: WallTime,
     pub actor: ActorView,
     /// Which state is shown.
     pub shown: Shown,
     /// The age of the published state, in milliseconds.
     pub age_ms: Option<u64>,
-    /// The state, with what its turn changed.
+    /// The state, annotated with the changes from its turn.
     pub state: Lines,
-    /// The state as it is.
+    /// The raw state.
     pub raw: Value,
     /// The counters of its effect handler.
     pub stats: Value,
-    /// The state of the past that is shown.
+    /// The earlier state that is shown, if any.
     pub past: Option<Past>,
-    /// The events whose states can be shown, first and last.
+    /// The first and last event whose states can be shown.
     pub known: Option<(u64, u64)>,
     /// The last messages, newest first.
     pub messages: Vec<JournalEntryView>,
 }
 
-/// The page of an actor.
+/// Builds the model for an actor's page.
 pub fn actor(node: &str, now: WallTime, view: ActorView, facts: Facts) -> Actor {
     let stats = facts.published.as_ref().map(|state| state.stats.clone()).unwrap_or_default();
     let age_ms = facts.published.as_ref().map(|state| state.age_ms);
@@ -117,7 +118,7 @@ pub fn actor(node: &str, now: WallTime, view: ActorView, facts: Facts) -> Actor 
     }
 }
 
-/// The name of an effect or event: that of its enum variant.
+/// The name of an effect or event, which is its enum variant.
 pub fn name(value: &Value) -> String {
     match value {
         Value::String(name) => name.clone(),

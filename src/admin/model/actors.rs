@@ -1,4 +1,4 @@
-//! The actors of a node as a list: sorted by load, filtered by text, a page at a time.
+//! The model for the Actors page: a node's actors, filtered, sorted and paginated.
 
 use std::{cmp::Ordering, collections::BTreeSet};
 
@@ -8,44 +8,44 @@ use serde::{Deserialize, Serialize};
 
 use super::query::Query;
 
-/// Windows for rates, in seconds.
+/// The available time windows for rates, in seconds.
 pub const WINDOWS: [usize; 3] = [5, 20, 59];
 
-/// Rows on one page, by default and at most.
+/// The default number of rows per page. `ROWS_MAX` is the maximum.
 const ROWS: usize = 100;
 const ROWS_MAX: usize = 1_000;
 
-/// The sort order of a list.
+/// The available sort orders.
 pub const SORTS: [&str; 7] = ["path", "depth", "wait", "rate", "busy", "restarts", "handled"];
 
-/// One actor, with its last minute.
+/// One actor, with its activity over the last minute.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Row {
     #[serde(flatten)]
     pub actor: ActorRow,
-    /// How many messages it has handled in each of the last seconds, oldest first.
+    /// The number of messages that it handled in each recent second, oldest first.
     pub seconds: Vec<u32>,
 }
 
-/// The page.
+/// The model for the Actors page.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Actors {
     pub node: String,
     /// The sort order.
     pub sort: String,
-    /// Whether the smallest comes first.
+    /// Whether the order is ascending.
     pub ascending: bool,
-    /// The window of rates, in seconds.
+    /// The time window for rates, in seconds.
     pub window: usize,
-    /// How many actors there are.
+    /// The total number of actors.
     pub total: usize,
-    /// How many of them pass the filters.
+    /// The number of actors that match the filters.
     pub found: usize,
-    /// The first row that is shown, from 0.
+    /// The zero-based index of the first row shown.
     pub first: usize,
-    /// Rows on a page.
+    /// The number of rows per page.
     pub limit: usize,
-    /// Every kind, for the filter.
+    /// All actor kinds, for the filter menu.
     pub kinds: Vec<String>,
     pub rows: Vec<Row>,
 }
@@ -67,12 +67,12 @@ fn order(sort: &str, one: &ActorRow, other: &ActorRow) -> Ordering {
         }
         "restarts" => one.restarts.cmp(&other.restarts),
         "handled" => one.handled.cmp(&other.handled),
-        // Names are sorted from a to z, so their order is the opposite of that of numbers.
+        // Reverse the comparison, so that the default descending order lists names from a to z.
         _ => other.path.cmp(&one.path),
     }
 }
 
-/// The page for a query. `seconds` gives the last seconds of one actor, and is called only for those that are shown.
+/// Builds the page for a query. `seconds` returns an actor's per-second counts, and is only called for visible rows.
 pub fn actors(node: &str, all: &[ActorRow], query: &Query, seconds: impl Fn(&str) -> Vec<u32>) -> Actors {
     let total = all.len();
     let kinds: BTreeSet<&str> = all.iter().map(|row| &*row.kind).collect();
@@ -96,12 +96,12 @@ pub fn actors(node: &str, all: &[ActorRow], query: &Query, seconds: impl Fn(&str
     let ascending = query.get("dir") == "up";
     let by = |one: &&ActorRow, other: &&ActorRow| {
         let order = order(sort, one, other);
-        // Equal rows are sorted by name, so that they do not change places.
+        // Break ties by name, so that rows do not swap places between updates.
         (if ascending { order } else { order.reverse() }).then_with(|| one.path.cmp(&other.path))
     };
     let limit = (query.number("limit").unwrap_or(ROWS as u64) as usize).clamp(1, ROWS_MAX);
     let first = (query.number("from").unwrap_or(0) as usize).min(rows.len());
-    // Only the rows up to the last one that is shown need an order.
+    // Only sort up to the last visible row.
     let end = (first + limit).min(rows.len());
     if end > 0 && end < rows.len() {
         rows.select_nth_unstable_by(end - 1, by);

@@ -1,4 +1,4 @@
-//! The page Addresses: each HTTP address on each node, with that node's check of it and its certificate.
+//! The model for the Addresses page: each HTTP address on each node, with the node's check result and its certificate.
 
 use postroad_actors::{
     certificate::status::{CertificateStatus, NodeCertificate},
@@ -20,10 +20,10 @@ use super::{
     query::Query,
 };
 
-/// Addresses on a page, unless the query has a `limit`.
+/// The default number of addresses per page.
 const LIMIT: usize = 100;
 
-/// An address as a workload or link has it for one node.
+/// An address that a workload or link defines for one node.
 #[derive(Clone, Debug)]
 pub struct Definition<'a> {
     pub node: NodeId,
@@ -37,7 +37,7 @@ pub struct Addresses {
     #[serde(flatten)]
     pub excerpt: Excerpt,
     pub now: WallTime,
-    /// The worst first.
+    /// Sorted by state, worst first.
     pub addresses: Vec<Address>,
 }
 
@@ -45,34 +45,34 @@ pub struct Addresses {
 pub struct Address {
     pub url: String,
     pub node: String,
-    /// `workload` or `link`, and the name of the one that gets its requests.
+    /// Either `workload` or `link`. `name` identifies the workload or link that receives the requests.
     pub kind: String,
     pub name: String,
-    /// The service and the port that the address names, in place of the workload's own.
+    /// The service and port that the address selects, overriding the workload's defaults.
     #[serde(default)]
     pub service: Option<String>,
     #[serde(default)]
     pub port: Option<u16>,
     pub state: Condition,
     pub redirect: Option<String>,
-    /// The value of the header.
+    /// The value of the HSTS header.
     pub hsts: Option<String>,
     pub certificate: Option<NodeCertificate>,
-    /// Why it is not ok, and how far it has moved.
+    /// Why the address is not ok, and the progress of any move from a link to a workload.
     pub why: String,
 }
 
-/// What is known of the addresses.
+/// The collected data about the addresses.
 #[derive(Debug)]
 pub struct Findings<'a> {
     pub answers: &'a Answers<NodeBalancers>,
-    /// Only control nodes know them.
+    /// Only available on control nodes.
     pub certificates: Option<&'a [CertificateStatus]>,
     pub now: WallTime,
 }
 
 impl Findings<'_> {
-    /// The page for a query.
+    /// Builds the page for a query.
     pub fn page(&self, mut definitions: Vec<Definition<'_>>, query: &Query) -> Addresses {
         definitions.stable_sort_by_key(|definition| {
             (definition.address.host.clone(), definition.address.path.clone(), definition.node, definition.is_link)
@@ -97,7 +97,7 @@ impl Findings<'_> {
         reports.iter().find(|report| report.address == url && report.name == of.name && report.is_link == of.is_link)
     }
 
-    /// The row of whichever gets the requests.
+    /// For an address that is moving from a link to a workload, the row of whichever currently receives the requests.
     fn moving(&self, link: &Definition<'_>, workload: &Definition<'_>) -> Address {
         let next = self.row(workload);
         let (mut row, note) = if self.report(workload).is_some_and(|report| !report.is_moving) {

@@ -1,5 +1,5 @@
-//! The alerts of the whole fleet in one list: those of this node and those that other nodes report. An operator who
-//! looks at one node must see a stuck actor on any other.
+//! Merges this node's alerts with those reported by other nodes into one cluster-wide list. An operator who looks at
+//! one node must be able to see a stuck actor on any other node.
 
 use std::collections::{BTreeMap, btree_map::Entry};
 
@@ -7,20 +7,20 @@ use postroad_actors::problem::{Problem, Severity};
 use postroad_api::page::{node_stats::NodeStats, overview::NodeCard};
 use postroad_cluster::{id::NodeId, printable::some};
 
-/// The problem that the checks of the whole fleet report for every node.
+/// The problem that the cluster-wide checks already report for every node.
 const SAID_OF_ALL: &str = "POLICY_LEASE_ENDING";
 
-/// For how many checks a problem of the fleet is remembered. A node is asked at every sixth check, so this is two
+/// For how many checks a cluster-wide problem is remembered. Nodes are queried on every sixth check, so this is two
 /// rounds.
 pub const REMEMBERED_CHECKS: u64 = 12;
 
-/// The fleet's problems at the last checks, each with its age in checks. A node's last answer may still contain a problem
-/// that has ended, and that must not open a new alert.
+/// The cluster-wide problems from recent checks, each with its age in checks. A node's last response may still contain
+/// a resolved problem, which must not open a new alert.
 #[derive(Debug, Default)]
 pub struct RecentProblems(Vec<(u64, Problem)>);
 
 impl RecentProblems {
-    /// Notes what one check has found, and returns all that is remembered.
+    /// Records the result of one check, and returns all remembered problems.
     pub fn note(&mut self, known: &[Problem]) -> Vec<Problem> {
         let fleet = || known.iter().filter(|problem| !problem.local);
         self.0.retain_mut(|(age, old)| {
@@ -33,8 +33,8 @@ impl RecentProblems {
     }
 }
 
-/// The problems that the node `me` knows and those that other nodes report. The same problem on several nodes is one
-/// alert, and consequences of a known one are left out.
+/// Merges the problems that the node `me` knows with those that other nodes report. The same problem on several nodes
+/// becomes one alert, and consequences of a known problem are omitted.
 pub fn alerts(mut known: Vec<Problem>, cards: &[NodeCard], me: NodeId) -> Vec<Problem> {
     let fleet: Vec<Problem> = known.iter().filter(|problem| !problem.local).cloned().collect();
     known.retain(|problem| !problem.local || problem.code == SAID_OF_ALL || !is_said(problem, &fleet));
@@ -60,9 +60,9 @@ pub fn alerts(mut known: Vec<Problem>, cards: &[NodeCard], me: NodeId) -> Vec<Pr
     known
 }
 
-/// The problems for notifications: those that the node `me` knows, and those that other nodes report, each with the
-/// node's name. Unlike [`alerts`], it keeps nodes apart, so a subject does not change when another node gets the problem.
-/// `recent` is what [`RecentProblems`] remembers.
+/// The problems to send notifications for: those that the node `me` knows, and those that other nodes report, each with
+/// the node's name. Unlike [`alerts`], this does not merge nodes, so a subject does not change when another node gets
+/// the same problem. `recent` comes from [`RecentProblems`].
 pub fn alerts_of_each(
     mut known: Vec<Problem>,
     recent: &[Problem],
@@ -80,7 +80,7 @@ pub fn alerts_of_each(
     found
 }
 
-/// The severity of a node's own alerts, without consequences of what is `known` of the fleet.
+/// The severity of a node's own alerts, ignoring consequences of the `known` cluster-wide problems.
 pub fn own_severity(stats: Option<&NodeStats>, known: &[Problem]) -> Severity {
     let own = stats.into_iter().flat_map(|stats| &stats.alerts);
     own.filter(|alert| alert.code == SAID_OF_ALL || !is_said(alert, known))
@@ -89,7 +89,7 @@ pub fn own_severity(stats: Option<&NodeStats>, known: &[Problem]) -> Severity {
         .unwrap_or_default()
 }
 
-/// Whether `known` has the same problem, or its cause.
+/// Whether `known` already contains this problem or its cause.
 fn is_said(alert: &Problem, known: &[Problem]) -> bool {
     let by = |problem: &Problem| {
         problem.code == alert.code || (alert.code == "SESSION_DOWN" && problem.code.starts_with("RELAY_"))
@@ -98,7 +98,7 @@ fn is_said(alert: &Problem, known: &[Problem]) -> bool {
         || known.iter().any(|problem| !problem.local && problem.subject == alert.subject && by(problem))
 }
 
-/// The same for an alert of a known node, which `known` may name.
+/// Like [`is_said`], but also matches `known` problems that cover the alert for this particular node.
 fn is_said_of(alert: &Problem, node: &str, known: &[Problem]) -> bool {
     is_said(alert, known) || known.iter().any(|problem| !problem.local && problem.covers(alert, node))
 }
@@ -106,13 +106,13 @@ fn is_said_of(alert: &Problem, node: &str, known: &[Problem]) -> bool {
 fn of(alert: Problem, nodes: &[&str]) -> Problem {
     let Some((first, others)) = nodes.split_first() else { return alert };
     let others = if others.is_empty() { String::new() } else { format!("; also {}", some(others)) };
-    // The hints of these end in a command about an actor, which needs its node.
+    // These hints end with a command about an actor, which needs to specify the node.
     let is_about_actor = matches!(alert.code.as_str(), "MAILBOX_GROWS" | "ACTOR_STUCK" | "ACTOR_RESTARTS");
     let on = if is_about_actor { format!(" --on {first}") } else { String::new() };
     Problem {
         subject: format!("{} on {}", alert.subject, nodes.join(", ")),
         message: format!("{first} reports: {}{others}", alert.message),
-        // The advice names its source, because a compromised node may advise anything.
+        // Attribute the hint to its source, because a compromised node could suggest anything.
         hint: format!("{first} suggests: {}{on}", alert.hint),
         ..alert
     }

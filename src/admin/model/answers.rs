@@ -1,4 +1,5 @@
-//! What the nodes have answered for a page about the whole fleet, and the words for an answer that is missing.
+//! Types shared by the cluster-wide list pages: the nodes' responses, explanations for missing responses, and
+//! pagination.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -7,16 +8,16 @@ use serde::{Deserialize, Serialize};
 
 use super::query::Query;
 
-/// The most rows that a query may ask for.
+/// The maximum number of rows that a query may request.
 const LIMIT_MAX: u64 = 1_000;
 
-/// The last answer of a node.
+/// A node's last response.
 #[derive(Debug)]
 pub enum Answer<T> {
     Given(Arc<T>),
-    /// The node did not answer, for this reason.
+    /// The node did not respond, for this reason.
     Silent(String),
-    /// The node's release does not have this report.
+    /// The node's release does not support this report.
     OlderRelease,
 }
 
@@ -30,7 +31,7 @@ impl<T> Clone for Answer<T> {
     }
 }
 
-/// The recent answers of nodes, and the names of nodes.
+/// The nodes' recent responses, and their names.
 #[derive(Debug)]
 pub struct Answers<T> {
     pub by_node: BTreeMap<NodeId, Answer<T>>,
@@ -38,7 +39,7 @@ pub struct Answers<T> {
 }
 
 impl<T> Answers<T> {
-    /// The node's name, or its number if the name is not known.
+    /// The node's name, or its ID if the name is unknown.
     pub fn name(&self, node: NodeId) -> String {
         self.names.get(&node).cloned().unwrap_or_else(|| node.to_string())
     }
@@ -54,7 +55,7 @@ impl<T> Answers<T> {
         matches!(self.by_node.get(&node), Some(Answer::Silent(_)))
     }
 
-    /// Why there is no report of the node; `None` if there is one.
+    /// Why the node's report is missing, or `None` if it is present.
     pub fn gap(&self, node: NodeId) -> Option<String> {
         match self.by_node.get(&node) {
             Some(Answer::Given(_)) => None,
@@ -67,15 +68,15 @@ impl<T> Answers<T> {
     }
 }
 
-/// The state of a link, a balancer or a backend, the worst first.
+/// The state of a link, balancer or backend, ordered from worst to best.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Condition {
-    /// It serves no new connection.
+    /// It cannot serve new connections.
     Failing,
-    /// A part of it does not work.
+    /// Part of it is not working.
     Degraded,
-    /// A node that would know has not reported.
+    /// A node that would know the state has not reported.
     Unknown,
     /// Its nodes are still setting it up.
     Pending,
@@ -96,23 +97,24 @@ impl Condition {
     }
 }
 
-/// Which part of a long list a page has.
+/// The pagination of a long list.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Excerpt {
-    /// How many there are, before any filter.
+    /// The total number of items before filtering.
     pub total: usize,
-    /// The same by their state.
+    /// The unfiltered counts by state.
     pub by_state: BTreeMap<Condition, usize>,
-    /// How many match the filters.
+    /// The number of items that match the filters.
     pub found: usize,
-    /// How many of those come before the page's first row.
+    /// The offset of the page's first row among the matching items.
     pub first: usize,
-    /// The most rows that the page has.
+    /// The maximum number of rows on the page.
     pub limit: usize,
 }
 
 impl Excerpt {
-    /// Keeps the `items` that the query selects by `q`, `state`, `from` and `limit`. `has_text` gets `q` in lower case.
+    /// Filters and paginates `items` by the query's `q`, `state`, `from` and `limit`. `has_text` receives `q` in
+    /// lowercase.
     pub fn take<T>(
         items: &mut Vec<T>,
         query: &Query,
@@ -132,7 +134,7 @@ impl Excerpt {
         });
         let found = items.len();
         let limit = query.number("limit").map_or(usual_limit, |limit| limit.clamp(1, LIMIT_MAX) as usize);
-        // A list that has become shorter shows its last page.
+        // If the list has shrunk past the offset, show its last page.
         let last_page = found.saturating_sub(1) / limit * limit;
         let first = query.number("from").map_or(0, |from| if from < found as u64 { from as usize } else { last_page });
         items.drain(..first);

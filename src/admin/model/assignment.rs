@@ -1,4 +1,5 @@
-//! The table of a link: each relay, its cost from both ends, its role and why, and the price of the link's spread.
+//! Explains a link's relay assignment: each relay's round-trip times, its role and the reason for it, and the cost of
+//! the link's spread.
 
 use std::collections::BTreeMap;
 
@@ -16,7 +17,7 @@ use super::{
     overview::{NodeCard, Overview},
 };
 
-/// A row for each relay and each pair of nodes that has a circuit. The ratings are taken out of the circuits.
+/// One row for each relay and each pair of nodes that has a circuit. Moves the ratings out of `circuits`.
 pub fn assignment(overview: &Overview, circuits: &mut [CircuitExplanation]) -> Vec<AssignedRelay> {
     let cards: BTreeMap<&str, &NodeCard> = overview.cards.iter().map(|card| (card.name.as_str(), card)).collect();
     let mut rows = Vec::new();
@@ -47,7 +48,7 @@ fn row(ends: [(&str, Option<&NodeCard>); 2], relay: &Relay, rated: Option<&Rated
     AssignedRelay { node, peer, relay: relay.name.clone(), node_us, peer_us, path_us, role, why }
 }
 
-/// What the spread costs (RP-66); nothing without a circuit.
+/// Describes the cost of the spread (RP-66), or returns `None` if there is no circuit.
 pub fn price(circuits: &[CircuitExplanation]) -> Option<String> {
     let dialled = || circuits.iter().filter(|circuit| circuit.chooses);
     let spread = dialled().filter_map(|circuit| circuit.spread).max()?;

@@ -1,5 +1,5 @@
-//! The page Balancers: database balancers, media balancers and HTTP ingress. Each runs on its node by itself, so the
-//! page has a row for each node, from that node's own report.
+//! The model for the Balancers page: database balancers, media balancers and HTTP ingress. Each instance runs
+//! independently, so the page has one row per node, built from that node's own report.
 
 use std::collections::BTreeMap;
 
@@ -30,27 +30,27 @@ use super::{
     query::Query,
 };
 
-/// Balancers on a page, unless the query has a `limit`. Each brings its backends.
+/// The default number of balancers per page. Each balancer includes its backends.
 const LIMIT: usize = 50;
 
-/// Backends of one balancer on a page, the worst ones.
+/// The maximum number of backends shown per balancer. The worst are kept.
 const BACKENDS_MAX: usize = 64;
 
-/// What one node reports of its balancers.
+/// One node's report on its balancers.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct NodeBalancers {
     pub databases: Vec<BalancerRoleStatus>,
     pub media: Option<BalancerReport>,
-    /// The links on which it accepts HTTP requests, one for each workload.
+    /// The links on which the node accepts HTTP requests, one per workload.
     pub ingress: Vec<Link>,
-    /// Its checks of its HTTP addresses. Earlier releases make none.
+    /// The results of the node's checks of its HTTP addresses. Older releases do not run these checks.
     #[doc(hidden)]
     #[serde(default)]
     pub addresses: Option<Vec<AddressReport>>,
 }
 
 impl NodeBalancers {
-    /// Why an address with this report does not count as online.
+    /// Why an address with this report is not considered online.
     pub(super) fn fault(&self, report: Option<&AddressReport>) -> Option<(Condition, String)> {
         match report {
             Some(report) if report.is_checked => Some((Condition::Failing, report.failure.clone()?)),
@@ -60,7 +60,7 @@ impl NodeBalancers {
     }
 }
 
-/// A balancer as it is configured for one node.
+/// A balancer's configuration for one node.
 #[derive(Clone, Copy, Debug)]
 pub enum Definition<'a> {
     Database { name: &'a str, backends: &'a BTreeMap<String, String> },
@@ -72,7 +72,7 @@ pub enum Definition<'a> {
 pub struct Balancers {
     #[serde(flatten)]
     pub excerpt: Excerpt,
-    /// The worst first.
+    /// Sorted by state, worst first.
     pub balancers: Vec<Balancer>,
 }
 
@@ -98,23 +98,23 @@ impl Kind {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Balancer {
     pub kind: Kind,
-    /// The name of the database balancer or of the workload; `media` for a media balancer.
+    /// The name of the database balancer or the workload, or `media` for a media balancer.
     pub name: String,
     pub node: String,
     pub state: Condition,
     /// Where clients connect. A media balancer does not report its address.
     pub listens: Vec<Listener>,
-    /// The database that gets writes.
+    /// The database that receives writes.
     pub writes_to: Option<String>,
-    /// The backends that get reads, subscriptions or requests.
+    /// The backends that receive reads, subscriptions or requests.
     pub reads_to: Vec<String>,
     /// The version of the media table that it uses.
     pub table: Option<Version>,
-    /// Open connections of clients; `None` without a report.
+    /// The number of open client connections, or `None` if there is no report.
     pub connections: Option<u64>,
     /// Why it is not ok.
     pub why: Option<String>,
-    /// The worst first.
+    /// Sorted by state, worst first.
     pub backends: Vec<Backend>,
 }
 
@@ -125,7 +125,7 @@ pub struct Listener {
     pub address: String,
 }
 
-/// A database, a media relay or a replica, as one balancer finds it.
+/// A database, media relay or replica, as seen by one balancer.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Backend {
     pub name: String,
@@ -136,7 +136,7 @@ pub struct Backend {
     pub lag_ms: Option<u64>,
     /// The balancer's open connections to a database, or its subscriptions at a media relay.
     pub connections: Option<u64>,
-    /// Why it is not ok, or gets no reads.
+    /// Why it is not ok, or why it receives no reads.
     pub why: Option<String>,
 }
 
@@ -147,7 +147,7 @@ impl Backend {
     }
 }
 
-/// The page for a query.
+/// Builds the page for a query.
 pub fn balancers(
     definitions: &[(NodeId, Definition<'_>)],
     answers: &Answers<NodeBalancers>,
@@ -217,7 +217,7 @@ impl Balancer {
         self.why = why;
     }
 
-    /// Degraded while some backends fail; otherwise ok.
+    /// Sets the state to degraded if any backend is failing, and to ok otherwise.
     fn set_by_backends(&mut self) {
         let failing = some(
             self.backends.iter().filter(|backend| backend.state == Condition::Failing).map(|backend| &backend.name),
@@ -231,7 +231,7 @@ impl Balancer {
 
     fn add_database(&mut self, role: &BalancerRoleStatus) {
         let Some(status) = &role.status else {
-            // Without `changed` it does not run: its host has no file for it, or it has not started.
+            // Without `changed`, the balancer is not running: its host has no file for it, or it did not start.
             let state = if role.changed.is_some() { Condition::Pending } else { Condition::Failing };
             return self.set(state, role.error.clone());
         };
@@ -321,8 +321,8 @@ impl Balancer {
         self.set(state, Some(format!("the workload is {}{reason}", workload.state.as_str())));
     }
 
-    /// Worsens the row's state if an address of its workload is not online. Running replicas do not prove that requests
-    /// reach them.
+    /// Downgrades the row's state if one of its workload's addresses is not online. Running replicas do not prove that
+    /// requests reach them.
     fn add_checks(&mut self, report: &NodeBalancers) {
         let mut own = report.addresses.iter().flatten().filter(|address| !address.is_link && address.name == self.name);
         let first = report.fault(own.next());
@@ -331,7 +331,7 @@ impl Balancer {
         }
     }
 
-    /// The row with short lists and texts. Its node may be compromised, and the page has to fit into one message.
+    /// Truncates the row's lists and strings. Its node may be compromised, and the page has to fit in one message.
     fn checked(mut self) -> Self {
         self.backends.stable_sort_by_key(|backend| backend.state);
         self.backends.truncate(BACKENDS_MAX);
@@ -356,7 +356,7 @@ impl Balancer {
     }
 }
 
-/// The databases that get reads: the read replicas that may, or else the primary.
+/// The databases that receive reads: the eligible read replicas, or the primary if there are none.
 fn readers(status: &BalancerStatus) -> Vec<String> {
     if !status.ports.iter().any(|port| port.port == Port::Ro) {
         return Vec::new();
@@ -381,7 +381,7 @@ fn database(node: &NodeStatus) -> Backend {
         address: Some(report.address.clone()),
         role: report.role.map(|role| role.as_str().to_owned()),
         state,
-        // The last answer of a failing database says nothing about its present lag.
+        // A failing database's last response does not reflect its current lag.
         lag_bytes: if report.healthy { report.lag_bytes } else { None },
         lag_ms: if report.healthy { report.lag_ms } else { None },
         connections: Some(node.open.rw.saturating_add(node.open.ro)),

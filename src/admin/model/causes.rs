@@ -1,11 +1,11 @@
-//! The reasons that many nodes give for one fault, each said once.
+//! Groups the reasons that many nodes report for one fault, so that each reason is listed once.
 
 use std::{cmp::Reverse, collections::BTreeMap};
 
 use postroad_cluster::printable::some;
 use postroad_core::collect::StableSort;
 
-/// A sentence for each reason with the nodes that give it, the most frequent first.
+/// One line per reason, with the nodes that report it. The most common reason comes first.
 pub fn by_cause<'a>(reasons: impl IntoIterator<Item = (&'a String, &'a String)>) -> Vec<String> {
     let mut causes = BTreeMap::<&String, Vec<&String>>::new();
     for (node, reason) in reasons {

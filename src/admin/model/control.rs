@@ -1,5 +1,5 @@
-//! The control plane and its policies: the leader and why it was elected, who voted for whom, how far the log is on
-//! each member, the policy of each node, and the relays that some node does not reach.
+//! The model for the Control page: the leader and why it was elected, each member's vote and log position, each node's
+//! policy, and the relays that some nodes cannot reach.
 
 use postroad_actors::control::status::ControlView;
 pub use postroad_api::page::node_stats::{MemberStatus, Term};
@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use super::overview::{NodeCard, Overview};
 
-/// A member of the group, as the leader and the member itself report it.
+/// A member of the Raft group, as reported by the leader and by the member itself.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Voter {
     pub name: String,
@@ -17,15 +17,15 @@ pub struct Voter {
     pub votes: bool,
     /// Whether the authority has certified it.
     pub certified: bool,
-    /// Whether it answers the leader.
+    /// Whether it responds to the leader.
     pub live: Option<bool>,
-    /// How far its log matches the leader's, as the leader knows.
+    /// The log index up to which it matches the leader, according to the leader.
     pub matched: Option<u64>,
-    /// How many entries it is behind.
+    /// How many entries it lags behind.
     pub lag_entries: Option<u64>,
-    /// How long ago it answered, in milliseconds.
+    /// The time since its last response, in milliseconds.
     pub silent_ms: Option<u64>,
-    /// As it reports itself.
+    /// The member's own report.
     pub own: Option<MemberStatus>,
     /// The name of the node that it voted for.
     pub voted_for: Option<String>,
@@ -39,7 +39,8 @@ pub struct NodePolicyAge {
     pub node: String,
     /// The version of its snapshot.
     pub version: Option<u64>,
-    /// Versions behind the newest that any node has. A node that lacks only entries which do not concern it is not behind.
+    /// How many versions it lags behind the newest on any node. Entries that do not affect the node do not count as
+    /// lag.
     pub behind: Option<u64>,
     pub issued: Option<WallTime>,
     pub lease_ends: Option<WallTime>,
@@ -47,43 +48,43 @@ pub struct NodePolicyAge {
     pub certificate_renews: WallTime,
     /// Why the last renewal failed.
     pub certificate_failure: Option<String>,
-    /// How far its clock is from this node's, in milliseconds, as exactly as the round trip allows.
+    /// The offset of its clock from this node's, in milliseconds. The round-trip time limits the accuracy.
     pub clock_ms: i64,
     /// Whether it is unreachable.
     pub silent: bool,
 }
 
-/// A relay that some node does not reach.
+/// A relay that at least one node cannot reach.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RelayReachability {
     pub relay: String,
-    /// The nodes that reach it, with the round trip in microseconds.
+    /// The nodes that reach it, with their round-trip times in microseconds.
     pub reachable_from: Vec<(String, u64)>,
-    /// The nodes that do not, with the reason.
+    /// The nodes that cannot reach it, with the reasons.
     pub unreachable_from: Vec<(String, String)>,
-    /// Whether the control plane counts it as unreachable.
+    /// Whether the control plane considers it unreachable.
     pub believed: bool,
 }
 
-/// The page.
+/// The model for the Control page.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Group {
     pub cluster: String,
-    /// The time of the page.
+    /// When the page was built.
     pub now: WallTime,
-    /// The group, if it is known.
+    /// The state of the Raft group, if known.
     pub view: Option<ControlView>,
-    /// Its members.
+    /// The group's members.
     pub voters: Vec<Voter>,
     /// Terms that this node has seen, newest first.
     pub terms: Vec<Term>,
-    /// Policies, node by node.
+    /// Each node's policy.
     pub policies: Vec<NodePolicyAge>,
-    /// Relays that some node does not reach.
+    /// The relays that at least one node cannot reach.
     pub suspicions: Vec<RelayReachability>,
 }
 
-/// The page of a fleet.
+/// Builds the page from the overview.
 pub fn group(overview: &Overview, terms: Vec<Term>) -> Group {
     let name = |id: NodeId| {
         overview.cards.iter().find(|card| card.id == id).map_or_else(|| id.to_string(), |card| card.name.clone())
@@ -121,7 +122,7 @@ pub fn group(overview: &Overview, terms: Vec<Term>) -> Group {
     Group { cluster: overview.cluster.clone(), now: overview.now, view, voters, terms, policies, suspicions }
 }
 
-/// The problems of a node that misses changes.
+/// The problem codes of a node that is missing changes.
 const BEHIND: [&str; 3] = ["NODE_SNAPSHOT_BEHIND", "NODE_LEVEL_BEHIND", "NODE_SILENT"];
 
 fn policy(card: &NodeCard, newest: Option<u64>, overview: &Overview) -> Option<NodePolicyAge> {

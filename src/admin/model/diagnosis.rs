@@ -1,7 +1,7 @@
-//! The checks of an incident in their order, and what to do about their findings (RP-68).
+//! The logic of `diagnose`: an ordered list of incident checks, and the recommended steps for their findings (RP-68).
 //!
-//! The checks of each relay come first, since a fault of one explains most of what follows. Those of the fleet show
-//! afterwards whether it has recovered. All are computed from what each node has just said of itself.
+//! The relay checks run first, because a relay fault explains most later findings. The cluster-wide checks then show
+//! whether the cluster has recovered. All checks use each node's latest report about itself.
 
 mod relay;
 #[cfg(test)]
@@ -19,7 +19,7 @@ use super::{
     overview::{NodeCard, Overview},
 };
 
-/// More steps than these are the consequences of the first ones.
+/// The maximum number of steps. Any further steps would address consequences of the first.
 const STEPS_MAX: usize = 10;
 
 const SAVE_FIRST: &str = "Before you restart anything, save the logs: postroad diagnose --bundle FILE. Run it on the \
@@ -37,14 +37,14 @@ const ON_CONTROL: &str = "fewer than two independent relays run off the control 
 #[serde(rename_all = "kebab-case")]
 pub enum Verdict {
     Ok,
-    /// The node that would know does not answer.
+    /// The node that would know is not responding.
     Unknown,
     /// Nothing is broken, but something needs attention.
     Warning,
     Failed,
 }
 
-/// The result of one check. A check of relays has one for each relay that did not pass, or one for all.
+/// The result of one check. A relay check has one result per relay that did not pass, or a single result if all passed.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Check {
     pub check: String,
@@ -56,11 +56,11 @@ pub struct Check {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Diagnosis {
     pub checks: Vec<Check>,
-    /// What to do, the worst first; empty if all is well.
+    /// The recommended steps, most severe first. Empty if everything is healthy.
     pub steps: Vec<String>,
 }
 
-/// The checks of the fleet that a problem fails, by the beginning of its code. Any other one fails `warnings`.
+/// Maps each cluster-wide check to the problem code prefixes that fail it. Any other problem fails `warnings`.
 const BY_PROBLEMS: [(&str, &[&str]); 5] = [
     ("reconnects", &["NODE_SILENT", "WORKER_RESTARTS", "CONTROL_UNREACHABLE", "SESSION_DOWN", "SESSIONS_NONE"]),
     ("links", &["LINK_", "REGISTRATION_"]),
@@ -94,7 +94,7 @@ pub fn diagnose(overview: &Overview) -> Diagnosis {
     diagnosis
 }
 
-/// What is worth knowing, and needs no repair.
+/// Informational notes that need no action.
 #[doc(hidden)]
 pub fn notes(overview: &Overview) -> Vec<String> {
     let harmless = overview.problems.iter().filter(|problem| problem.severity == Severity::Ok);
@@ -112,7 +112,8 @@ impl Diagnosis {
         self.checks.push(Check { check: check.to_owned(), relay: relay.map(str::to_owned), verdict, finding });
     }
 
-    /// Only the first check that a relay fails gives a step, because the later ones fail by it. Returns those relays.
+    /// Runs the relay checks, and returns the relays that failed any. Only a relay's first failed check produces a
+    /// step, because its later failures are consequences.
     fn check_relays(&mut self, overview: &Overview) -> Vec<String> {
         let relays: Vec<RelayFacts<'_>> =
             overview.relays.list.iter().map(|relay| RelayFacts::of(overview, relay)).collect();
@@ -163,8 +164,7 @@ impl Diagnosis {
     }
 }
 
-/// A fault that the nodes' own figures show already, although it has not lasted long enough to be reported as a
-/// problem.
+/// Detects a fault that already shows in the nodes' stats, but has not lasted long enough to be reported as a problem.
 fn at_once(overview: &Overview, check: &str) -> Option<String> {
     let (is_affected, what): (fn(&NodeCard) -> bool, _) = match check {
         "reconnects" => (

@@ -1,4 +1,5 @@
-//! Why a circuit is on its relay, and what would happen if a relay died: computed by the deciding code, on a copy.
+//! Explains why a circuit uses its relay, and predicts what would happen if a relay failed. Predictions run the real
+//! decision code on a copy of the circuit.
 
 use std::collections::BTreeMap;
 
@@ -31,11 +32,11 @@ fn outcome(circuit: &Circuit, now: MonotonicTime, relay: NodeId, name: &impl Fn(
     }
 }
 
-/// Every relay of a circuit, as its decision rates it, and what would happen if it died.
+/// Each of a circuit's relays, with its ranking and what would happen if it failed.
 pub fn choices(circuit: &Circuit, now: MonotonicTime, name: impl Fn(NodeId) -> String) -> Vec<RankedRelay> {
     let present = circuit.path().relay;
     let mut ranks: Vec<RelayRank> = circuit.ranks(now);
-    // The relay in use first, then those that could take over in their order, then the others.
+    // List the active relay first, then the candidates by rank, then the rest.
     ranks.stable_sort_by_key(|rank| (Some(rank.relay) != present, !rank.candidate, *rank));
     let mut place = 0;
     let choice = |rank: RelayRank| {
@@ -59,12 +60,13 @@ pub fn choices(circuit: &Circuit, now: MonotonicTime, name: impl Fn(NodeId) -> S
     ranks.into_iter().map(choice).collect()
 }
 
-/// The recorded reason for a relay's state. For an unreachable relay it still says who reached it first, so it is left out.
+/// The recorded reason for a relay's state. It is omitted for an unreachable relay, where it still says who first
+/// reached it.
 pub fn current_reason(relay: &Relay) -> Option<&str> {
     (relay.state != RelayState::Unreachable && !relay.reason.is_empty()).then_some(&relay.reason)
 }
 
-/// The state of a relay, in a sentence.
+/// Describes a relay's state in one sentence.
 pub fn describe_relay(relay: &Relay) -> String {
     let reason = current_reason(relay).map(|reason| format!(" ({reason})")).unwrap_or_default();
     let missed: Vec<String> =
@@ -80,7 +82,7 @@ pub fn describe_relay(relay: &Relay) -> String {
     )
 }
 
-/// What the fleet could still lose without each relay, and what its circuits would do.
+/// For each relay, the redundancy that would remain without it, and what its circuits would do.
 pub fn relay_loss_impacts(relays: &Relays, circuits: &[CircuitExplanation]) -> Vec<RelayLossImpact> {
     let ready = relays.list.iter().filter(|relay| relay.state == RelayState::Ready);
     let ready: Vec<_> = ready.collect();
@@ -91,7 +93,7 @@ pub fn relay_loss_impacts(relays: &Relays, circuits: &[CircuitExplanation]) -> V
         let without = RelayLossImpact { relay: relay.name.clone(), can_lose, moving: 0, flows: 0, waiting: 0 };
         by_relay.insert(&relay.name, without);
     }
-    // Both ends report a circuit; the one that chooses its relay counts.
+    // Both ends report a circuit, so only count the end that chooses the relay.
     for circuit in circuits.iter().filter(|circuit| circuit.chooses) {
         for choice in &circuit.choices {
             let Some(without) = by_relay.get_mut(choice.relay.as_str()) else { continue };

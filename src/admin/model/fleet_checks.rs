@@ -1,5 +1,5 @@
-//! Problems that only show when nodes are compared: clocks that differ, certificates and leases near their end, one
-//! failure domain that carries everything, and relays that keep failing.
+//! Detects problems that only show up when nodes are compared: clock skew, expiring certificates and leases, all
+//! traffic in one failure domain, and relays that keep failing.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -12,16 +12,16 @@ use postroad_cluster::{failure_domain::Independence, id::NodeId, limits::CERTIFI
 use postroad_core::time::WallTime;
 use postroad_host::output::format;
 
-/// Clocks that are further apart than this make ages and leases hard to read.
+/// Clock skew above this makes ages and leases hard to interpret.
 const SKEW_MAX_MS: u64 = 1_000;
 
-/// A lease with less than this left was not renewed for a long time.
+/// A lease with less time left than this has not been renewed for a long time.
 const LEASE_LEFT_MIN: Duration = Duration::from_hours(1);
 
-/// The number of circuits from which it matters that all of them are in one failure domain.
+/// The minimum number of circuits for reporting that all of them are in one failure domain.
 const CIRCUITS_MIN: usize = 2;
 
-/// One failure of a relay is what the pool is for. From this many on, somebody should look at the relay.
+/// The relay pool is meant to absorb a single failure. After this many, someone should investigate the relay.
 const FAILURES_MIN: u32 = 3;
 
 struct Finder<'a> {
@@ -38,7 +38,7 @@ impl Finder<'_> {
     }
 }
 
-/// All of these problems. `since` returns when a problem was first seen.
+/// Runs all cluster-wide checks. `since` returns when a problem was first seen.
 pub fn lints(cards: &[NodeCard], relays: &Relays, now: WallTime, since: &dyn Fn(&str) -> WallTime) -> Vec<Problem> {
     let mut finder = Finder { found: Vec::new(), since };
     for card in cards.iter().filter(|card| !card.silent()) {
@@ -84,7 +84,7 @@ fn ends(finder: &mut Finder<'_>, card: &NodeCard, now: WallTime) {
     }
 }
 
-/// Relays that nodes avoid since they have failed again and again.
+/// Reports relays that nodes avoid because of repeated failures.
 fn unstable(finder: &mut Finder<'_>, cards: &[NodeCard], relays: &Relays) {
     for relay in &relays.list {
         let failures = |card: &NodeCard| {
@@ -102,7 +102,7 @@ fn unstable(finder: &mut Finder<'_>, cards: &[NodeCard], relays: &Relays) {
     }
 }
 
-/// All circuits on relays that share a failure domain, though others are ready.
+/// Reports if all circuits use relays in one failure domain, even though other relays are ready.
 fn one_domain(finder: &mut Finder<'_>, cards: &[NodeCard], relays: &Relays) {
     let stats = cards.iter().filter_map(NodeCard::current);
     let mut carried: BTreeMap<NodeId, usize> = BTreeMap::new();

@@ -1,4 +1,5 @@
-//! Whether the other relays could carry the load of any one relay (RP-70).
+//! The capacity check of `relay test`: whether the remaining relays could carry the load if any one relay failed
+//! (RP-70).
 
 use std::{cmp::Reverse, collections::BTreeMap};
 
@@ -12,16 +13,16 @@ use super::{
     overview::{NodeCard, Overview},
 };
 
-/// The number of refusals under load from which a relay counts as refusing often, if they are also 1 % of its tunnels.
+/// A relay is reported as overloaded after this many load-related rejections, if they are also 1% of its tunnels.
 const OFTEN: u64 = 10;
 
-/// What relays can forward.
+/// The relays' forwarding capacity.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Bandwidth {
     Unknown,
-    /// The operator's figure for each relay, in bits a second.
+    /// The capacity of each relay as given by the operator, in bits per second.
     Given(u64),
-    /// By the relay's name.
+    /// Measured capacities, by relay name.
     Measured(BTreeMap<String, MeasuredLoad>),
 }
 
@@ -38,36 +39,36 @@ impl Bandwidth {
     }
 }
 
-/// One relay, and what its loss would mean.
+/// One relay, and the impact of losing it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RelayHeadroom {
     pub relay: String,
     pub state: RelayState,
     /// How many of the measuring nodes reach it.
     pub reached_by: usize,
-    /// The longest round trip from one of them, in microseconds.
+    /// The longest round-trip time from any of those nodes, in microseconds.
     pub round_trip_us: Option<u64>,
-    /// What it forwards now, in bits per second. It is `None` without two reports of the relay to compare.
+    /// Its current throughput in bits per second, or `None` until there are two reports to compare.
     pub bits_per_second: Option<u64>,
-    /// What it can forward, as given or measured, in bits a second.
+    /// Its given or measured capacity, in bits per second.
     pub bandwidth_bits_per_second: Option<u64>,
-    /// Of the ready relays that could hold all of its nodes alone, the one with the least room for its load. A failover
-    /// does not choose by load.
+    /// The worst-case successor. Among the ready relays that all of this relay's nodes can reach, it has the least
+    /// spare capacity. Failover does not take load into account.
     pub successor: Option<String>,
-    /// What that relay would forward then.
+    /// The successor's throughput after taking over.
     pub successor_bits_per_second: Option<u64>,
-    /// How much of the bandwidth that would leave, in percent; below zero if it does not fit.
+    /// The successor's remaining capacity in percent. It is negative if the load does not fit.
     pub headroom_percent: Option<i64>,
 }
 
 /// The result of `relay test`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PoolTest {
-    /// Whether the loss of any one ready relay could be carried.
+    /// Whether the pool could absorb the loss of any one ready relay.
     pub passed: bool,
-    /// The nodes that have measured.
+    /// The nodes that took part in the measurement.
     pub nodes: Vec<String>,
-    /// How many ready relays all of them reach, which is the largest spread that is of use.
+    /// How many ready relays all of those nodes reach, which is the largest useful spread.
     pub largest_spread: usize,
     pub relays: Vec<RelayHeadroom>,
     /// What to do, most urgent first.
@@ -82,7 +83,7 @@ fn card<'a>(overview: &'a Overview, relay: &Relay) -> Option<&'a NodeCard> {
     overview.cards.iter().find(|card| card.id == relay.id)
 }
 
-/// Tests the pool by the sessions of `nodes`.
+/// Evaluates the relay pool based on the sessions of `nodes`.
 pub fn test(overview: &Overview, nodes: &[&NodeStats], bandwidth: &Bandwidth) -> PoolTest {
     let all = &overview.relays.list;
     let ready = || all.iter().filter(|relay| relay.state == RelayState::Ready);
@@ -95,7 +96,7 @@ pub fn test(overview: &Overview, nodes: &[&NodeStats], bandwidth: &Bandwidth) ->
             let used_percent = together(other)?.saturating_mul(100).div_ceil(bandwidth.of(other)?.max(1));
             Some(100 - used_percent.min(10_000).cast_signed())
         };
-        // An unknown headroom counts as the least.
+        // Unknown headroom counts as the lowest.
         let successor = ready().filter(holds).min_by_key(|other| (left(other), Reverse(load(other))));
         RelayHeadroom {
             relay: relay.name.clone(),
@@ -125,7 +126,7 @@ pub fn test(overview: &Overview, nodes: &[&NodeStats], bandwidth: &Bandwidth) ->
     }
 }
 
-/// Why the loss of a relay could not be carried.
+/// Explains why the pool could not absorb the loss of a relay.
 fn lack(relay: &RelayHeadroom, knows_bandwidth: bool) -> Option<String> {
     let name = &relay.relay;
     let Some(successor) = &relay.successor else {

@@ -1,7 +1,7 @@
-//! The servers of the cluster: who reaches whom, the verdicts, and what was wrong earlier.
+//! The model for the Health page: which probers reach which servers, the verdicts, and past incidents.
 //!
-//! - [`matrix`]: servers and probers in the order in which people find a pattern
-//! - [`past`]: the same page as it was at an earlier moment
+//! - [`matrix`]: arranges servers and probers so that patterns are easy to spot
+//! - [`past`]: the history that lets the page show an earlier point in time
 
 pub mod matrix;
 pub mod past;

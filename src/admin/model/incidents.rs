@@ -1,12 +1,12 @@
-//! Problems as people count them: a lost host is one, with its consequences inside.
+//! Groups problems into incidents, so that a lost host and its consequences count as one.
 //!
-//! The leader groups its alerts likewise, by the cluster's state. This needs only the list of problems, so it works for
-//! the answer of any node and of any release.
+//! The leader groups its alerts in a similar way, using the cluster state. This module only needs the list of problems,
+//! so it works on a response from any node of any release.
 
 use postroad_actors::problem::{Problem, Severity};
 use postroad_core::collect::StableSort;
 
-/// A problem, and those that follow from it.
+/// A problem and its consequences.
 #[derive(Clone, Debug)]
 pub struct Incident<'a> {
     pub cause: &'a Problem,
@@ -14,12 +14,12 @@ pub struct Incident<'a> {
 }
 
 impl<'a> Incident<'a> {
-    /// That of its worst part.
+    /// The highest severity among the cause and its consequences.
     pub fn severity(&self) -> Severity {
         self.consequences.iter().map(|problem| problem.severity).fold(self.cause.severity, Severity::max)
     }
 
-    /// The consequences that clients notice, which are never hidden.
+    /// The consequences that affect clients, which are never hidden.
     pub fn outages(&self) -> impl Iterator<Item = &'a Problem> {
         self.consequences
             .iter()
@@ -33,12 +33,12 @@ pub fn name(problem: &Problem) -> &str {
     problem.name()
 }
 
-/// Whether the problem says that a node is lost.
+/// Whether the problem reports a lost node.
 pub fn is_loss(problem: &Problem) -> bool {
     matches!(problem.code.as_str(), "NODE_SILENT" | "CONTROL_SILENT")
 }
 
-/// The problems that need attention, the worst first.
+/// Groups the problems that need attention into incidents, worst first.
 pub fn incidents(problems: &[Problem]) -> Vec<Incident<'_>> {
     let (losses, others): (Vec<&Problem>, Vec<&Problem>) =
         problems.iter().filter(|problem| problem.severity > Severity::Ok).partition(|problem| is_loss(problem));
@@ -54,7 +54,7 @@ pub fn incidents(problems: &[Problem]) -> Vec<Incident<'_>> {
     found
 }
 
-/// Whether a problem follows from the loss of a node.
+/// Whether a problem is a consequence of losing a node.
 fn follows(problem: &Problem, lost: &str, all: &[Problem]) -> bool {
     match problem.code.as_str() {
         "RELAY_UNREACHABLE" | "RELAY_UNSTABLE" | "SESSION_DOWN" | "RELAY_STALE" | "RELAY_REVOCATION_PENDING" => {
@@ -63,7 +63,7 @@ fn follows(problem: &Problem, lost: &str, all: &[Problem]) -> bool {
         "RELAYS_ONE" | "RELAYS_ON_CONTROL" | "CIRCUIT_NO_SPARE" | "WORKLOAD_FEW_VOTERS" => {
             all.iter().any(|other| other.noun() == "relay" && other.name() == lost)
         }
-        // It names no node, and the workload's own line says the same.
+        // This problem does not name a node, and the workload's own line reports the same thing.
         "WORKLOAD_NO_SPARE" => true,
         "LINK_DOWN" | "WORKLOAD_DOWN" | "WORKLOAD_FEW_COPIES" | "WORKLOAD_UNFENCED" | "MEDIA_BALANCER_SILENT" => {
             message_names_node(problem, lost)
@@ -72,8 +72,8 @@ fn follows(problem: &Problem, lost: &str, all: &[Problem]) -> bool {
     }
 }
 
-/// No release has a field for the nodes that a problem involves, so this looks for the name among the message's words.
-/// The first two words are skipped: they name the subject, which may be called like a node.
+/// No release has a field for the nodes that a problem involves, so this searches the message for the node's name. It
+/// skips the first two words, which name the subject and could match a node's name by coincidence.
 fn message_names_node(problem: &Problem, node: &str) -> bool {
     problem.message.split([' ', ',', ':', ';', '(', ')']).skip(2).any(|word| word == node)
 }

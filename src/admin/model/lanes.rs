@@ -1,11 +1,11 @@
-//! Lanes in words, for `status` and both consoles.
+//! Formats lane statistics for `status` and for both consoles.
 
 use postroad_actors::relays::status::Lanes;
 use postroad_host::output::format;
 
 use super::overview::NodeCard;
 
-/// How many there are, their memory, and what all have carried.
+/// Summarizes the number of lanes, their memory use, and their total traffic.
 pub fn summary(lanes: &Lanes) -> String {
     let [memory, budget, sent, received] =
         [lanes.memory_bytes as u64, lanes.memory_bytes_max as u64, lanes.sent_bytes, lanes.received_bytes]
@@ -27,7 +27,7 @@ pub fn rows(lanes: &Lanes) -> impl Iterator<Item = [String; 3]> {
     )
 }
 
-/// The same of all nodes that answer, each behind the node's name.
+/// Like [`rows`], for all responsive nodes, with the node's name as the first column.
 pub fn fleet_rows(cards: &[NodeCard]) -> Vec<[String; 4]> {
     let nodes = cards.iter().filter_map(|card| Some((&card.name, &card.current()?.flows.lanes)));
     nodes.flat_map(|(node, lanes)| rows(lanes).map(|[peer, relay, state]| [node.clone(), peer, relay, state])).collect()

@@ -1,6 +1,6 @@
-//! The page Links: every link with its state and its traffic, from what the nodes at its ends report.
+//! The model for the Links page: each link's state and traffic, derived from the reports of the nodes at its ends.
 //!
-//! - [`report`]: the part of one node
+//! - [`report`]: one node's report
 
 pub mod report;
 
@@ -23,16 +23,16 @@ use super::{
     query::Query,
 };
 
-/// Links on a page, unless the query has a `limit`.
+/// The default number of links per page.
 const LIMIT: usize = 100;
 
-/// Causes that a page lists; the rows have the others.
+/// How many causes the page lists. The rest only appear in their rows.
 const CAUSES_MAX: usize = 8;
 
-/// The time that a new link has for its first circuit and registration, as in `status`.
+/// How long a new link has to establish its first circuit and registration. `status` uses the same value.
 const SETTLED: Duration = Duration::from_secs(10);
 
-/// A link as it is configured. A node that is not a control node knows only the address of its own end.
+/// A link's configuration. A node that is not a control node only knows the address of its own end.
 #[derive(Clone, Debug)]
 pub struct Definition<'a> {
     pub id: LinkId,
@@ -47,20 +47,20 @@ pub struct Definition<'a> {
 pub struct Links {
     #[serde(flatten)]
     pub excerpt: Excerpt,
-    /// Why links are not ok, each cause once, the worst first. The filters do not apply to them.
+    /// The distinct reasons why links are not ok, worst first. Filters do not apply to them.
     pub causes: Vec<Cause>,
-    /// The worst first, then those with connections, then by name.
+    /// Sorted by state with the worst first, then by whether they have connections, then by name.
     pub links: Vec<Link>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Cause {
-    /// The worst state of the links that have it.
+    /// The worst state among the affected links.
     pub state: Condition,
     pub why: String,
-    /// How many links have it.
+    /// The number of affected links.
     pub links: usize,
-    /// The first of their names, for people.
+    /// The first few of their names, formatted for display.
     pub names: String,
 }
 
@@ -70,13 +70,13 @@ pub struct Link {
     pub from: Vec<Endpoint>,
     pub to: Endpoint,
     pub state: Condition,
-    /// Open connections; `None` if the nodes that would know have not reported.
+    /// The number of open connections, or `None` if the relevant nodes have not reported.
     pub connections: Option<u64>,
-    /// `None` also until the nodes have been asked twice.
+    /// The throughput. It is also `None` until the nodes have been polled twice.
     pub rate: Option<Rate>,
-    /// The relays of its open connections, or else those that would carry a new one.
+    /// The relays that carry its open connections, or if there are none, the relays that would carry a new connection.
     pub relays: Vec<String>,
-    /// What is wrong; for a link that is ok, its round trip and how many relays could take over.
+    /// The problem, or for a healthy link, its round-trip time and the number of relays that could take over.
     pub why: String,
 }
 
@@ -86,14 +86,14 @@ pub struct Endpoint {
     pub address: Option<String>,
 }
 
-/// Bytes a second.
+/// Throughput in bytes per second.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Rate {
     pub to_target: u64,
     pub from_target: u64,
 }
 
-/// The page for a query.
+/// Builds the page for a query.
 pub fn links(definitions: &[Definition<'_>], answers: &Answers<LinkReport>, query: &Query) -> Links {
     let assess = |link| {
         let seen = Seen { link, answers };
@@ -123,7 +123,7 @@ fn causes(all: &[Assessed<'_>]) -> Vec<Cause> {
         .collect()
 }
 
-/// A link with what decides its place in the list. Only the links on the page become rows.
+/// A link and its sort keys. Only the links on the current page are turned into rows.
 struct Assessed<'a> {
     seen: Seen<'a>,
     state: Condition,
@@ -151,7 +151,7 @@ impl Assessed<'_> {
     }
 }
 
-/// A link, and what the nodes report. Only the reports of its own ends count for it.
+/// A link together with the nodes' reports. Only reports from the link's own ends are used.
 #[derive(Clone, Copy)]
 struct Seen<'a> {
     link: &'a Definition<'a>,
@@ -159,7 +159,7 @@ struct Seen<'a> {
 }
 
 impl<'a> Seen<'a> {
-    /// The consumers that need a path, which an ingress beside the target does not.
+    /// The consumers that need a path. An ingress on the target node does not.
     fn consumers(self) -> impl Iterator<Item = NodeId> {
         self.link.consumers.iter().map(|(node, _)| *node).filter(move |node| *node != self.link.target.0)
     }
@@ -168,7 +168,7 @@ impl<'a> Seen<'a> {
         self.answers.report(node)?.end(self.link.id)
     }
 
-    /// The circuits between a consumer and the target. The word of one end is enough to know that they work.
+    /// The circuits between a consumer and the target. A report from either end is enough to show that they work.
     fn path(self, consumer: NodeId) -> Option<&'a Path> {
         let reported = |from, to| self.answers.report(from)?.path(to);
         reported(consumer, self.link.target.0).or_else(|| reported(self.link.target.0, consumer))
@@ -233,7 +233,8 @@ impl<'a> Seen<'a> {
         })
     }
 
-    /// The ends that together see every connection once: the target's, or else those of all consumers.
+    /// The ends that together count every connection exactly once: the target's end, or failing that, all consumers'
+    /// ends.
     fn counting(self) -> Option<Vec<(NodeId, &'a End)>> {
         let with_end = |node| Some((node, self.end(node)?));
         with_end(self.link.target.0).map(|end| vec![end]).or_else(|| self.consumers().map(with_end).collect())
@@ -267,7 +268,7 @@ impl<'a> Seen<'a> {
         self.consumers().filter_map(|node| self.path(node)).min_by_key(|path| path.spare_relays)
     }
 
-    /// Whether its name, one of its nodes or addresses, or one of its relays contains the text.
+    /// Whether the link's name, nodes, addresses or relays contain the text.
     fn has_text(self, text: &str) -> bool {
         let of_end = |(node, address): &(NodeId, Option<&str>)| {
             self.answers.names.get(node).is_some_and(|name| name.contains(text))

@@ -1,10 +1,10 @@
-//! What each loss would do to one workload, as `workload check` and the workload's page say it. These lines put the
-//! node's verdict into words, and add no forecast to it.
+//! Describes how each possible failure would affect one workload, for `workload check` and the workload's page. It only
+//! formats the node's verdict, and makes no predictions of its own.
 
 use postroad_api::status::workload::{WorkloadStatus, verdict::Verdict};
 use postroad_cluster::printable::some;
 
-/// One line for each loss that would change anything.
+/// One line for each failure that would have an effect.
 pub fn lines(status: &WorkloadStatus) -> Vec<String> {
     let Some(verdict) = &status.verdict else {
         if !status.is_of_earlier_release() {
@@ -31,7 +31,7 @@ pub fn lines(status: &WorkloadStatus) -> Vec<String> {
     lines
 }
 
-/// A further loss makes no difference to a workload whose lease cannot be renewed.
+/// Describes a workload that already cannot renew its lease. Further failures make no difference to it.
 fn lost_majority(status: &WorkloadStatus) -> Option<String> {
     let relays = status.voters.iter().map(|voter| &voter.relay);
     let silent: Vec<&String> = relays.filter(|relay| status.unreached.iter().any(|(node, _)| node == *relay)).collect();
@@ -44,7 +44,8 @@ fn lost_majority(status: &WorkloadStatus) -> Option<String> {
     ))
 }
 
-/// The line names the replicas on those hosts, so that nobody takes it for an outage of the control plane alone.
+/// Describes losing all control nodes. It lists the replicas on those hosts, so that this is not mistaken for an outage
+/// of only the control plane.
 fn outage_line(status: &WorkloadStatus, verdict: &Verdict) -> String {
     let replicas = match verdict.control_nodes.replicas.as_slice() {
         [] => String::new(),
@@ -54,7 +55,7 @@ fn outage_line(status: &WorkloadStatus, verdict: &Verdict) -> String {
     format!("without the hosts of all control nodes{replicas} {}", status.outcome_of_outage(verdict))
 }
 
-/// Hosts with the same forecast share a line, since a workload may have hundreds of replicas.
+/// Hosts with the same forecast share a line, because a workload may have hundreds of replicas.
 fn host_lines(status: &WorkloadStatus, verdict: &Verdict) -> Vec<String> {
     let mut groups: Vec<(String, Vec<&str>)> = Vec::new();
     for forecast in &verdict.hosts {

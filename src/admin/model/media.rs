@@ -1,4 +1,4 @@
-//! Live media as pages and commands show it.
+//! Helpers that prepare the status of live media for pages and commands.
 
 use std::time::Duration;
 
@@ -12,7 +12,7 @@ use postroad_host::output::format;
 
 pub use crate::deprecated::in_model_media::*;
 
-/// What one balancer knows, for when no leader answers. It has no versions.
+/// Builds a status from a single balancer's report, for when no leader responds. It has no version history.
 pub fn own_status(name: Name, mut report: BalancerReport, table: Option<Table>, now: WallTime) -> AgentStatus {
     mark_drained(&mut report, table.as_ref());
     let relays = relays(&report, table.as_ref());
@@ -21,12 +21,12 @@ pub fn own_status(name: Name, mut report: BalancerReport, table: Option<Table>, 
     AgentStatus { now, table, relays, balancers, namespaces, ..AgentStatus::default() }
 }
 
-/// Whether a status is one of [`own_status`].
+/// Whether a status came from [`own_status`].
 pub const fn is_own_status(status: &AgentStatus) -> bool {
     status.versions.is_empty() && !status.balancers.is_empty()
 }
 
-/// The relays as one balancer finds them.
+/// The relays as seen by one balancer.
 pub fn relays(report: &BalancerReport, table: Option<&Table>) -> Vec<RelayStatus> {
     let relays = report.relays.iter().map(|(name, health)| {
         let loads = report.namespaces.iter().filter(|load| load.relay == *name);
@@ -44,12 +44,12 @@ pub fn relays(report: &BalancerReport, table: Option<&Table>) -> Vec<RelayStatus
     relays.collect()
 }
 
-/// Milliseconds, for people.
+/// Formats milliseconds for display.
 pub fn duration(ms: u64) -> String {
     format::duration(Duration::from_millis(ms))
 }
 
-/// A balancer in a line.
+/// A one-line summary of a balancer.
 pub fn summary(report: &BalancerReport) -> String {
     let version = report.version.map_or_else(|| "no table".to_owned(), |version| format!("table {version}"));
     let age = report.age_ms.map(|age| format!(", {} old", duration(age))).unwrap_or_default();

@@ -1,4 +1,4 @@
-//! The numbers of one node, few enough to be requested from every node of the fleet every few seconds.
+//! Builds a node's stats, which are small enough to be polled from every node every few seconds.
 
 use postroad_actors::{
     relays::status::{Circuit, Session},
@@ -9,10 +9,10 @@ pub use postroad_api::page::node_stats::{CircuitStats, NodeStats, SessionStats, 
 use postroad_core::time::WallTime;
 use postroad_runtime::inspect::{self, ActorRow, ROWS_SECONDS};
 
-/// The longest that a turn may take before the actor counts as stuck, in milliseconds: turns are computations.
+/// An actor counts as stuck if a turn takes this many milliseconds. Turns only compute, and never wait.
 pub const STUCK_MS: u64 = 1_000;
 
-/// Waiting events from which a mailbox counts as deep.
+/// A mailbox counts as deep if it has at least this many waiting events.
 pub const DEEP: usize = 64;
 
 fn outstanding(row: &ActorRow) -> TopActor {
@@ -44,7 +44,7 @@ fn carried(circuit: &Circuit) -> CircuitStats {
     }
 }
 
-/// The stats of the node with this status, these actors and turns, and whose clock shows `clock`.
+/// Builds a node's stats from its status, actors and turns. `clock` is the node's wall clock time.
 pub fn node_stats(
     status: &Status,
     clock: WallTime,
@@ -83,7 +83,7 @@ pub fn node_stats(
     }
 }
 
-// A node reports the whole window of its actors, and whoever reads the report keeps it all.
+// A node reports its actors' entire time window, and readers of the report must keep all of it.
 const _: () = assert!(TURNS_MAX == ROWS_SECONDS);
 
 #[cfg(test)]

@@ -1,4 +1,4 @@
-//! The first page: whether the fleet is healthy, what may still fail without harm, what is wrong, and its nodes.
+//! The model for the Overview page: the cluster's health, its remaining redundancy, its problems and its nodes.
 
 use std::collections::BTreeMap;
 
@@ -22,12 +22,12 @@ use super::{
     survival,
 };
 
-/// A percentile of the stalls, as text.
+/// Formats a percentile of the stall durations.
 pub fn within(stall: &Stall, percent: u64) -> String {
     stall.share_ms(percent).map_or_else(|| "over 60 s".to_owned(), |ms| format!("{ms} ms"))
 }
 
-/// Small numbers, spelled out.
+/// Spells out numbers below ten.
 fn words(count: u64) -> String {
     const WORDS: [&str; 10] = ["no", "one", "two", "three", "four", "five", "six", "seven", "eight", "nine"];
     WORDS.get(count as usize).map_or_else(|| count.to_string(), |word| (*word).to_owned())
@@ -37,7 +37,7 @@ fn plural(count: u64, one: &str) -> String {
     format!("{} more {one}{}", words(count), if count == 1 { "" } else { "s" })
 }
 
-/// The state in one sentence: severity, worst problem, and what may still be lost.
+/// Summarizes the severity, the worst problem and the remaining redundancy in one sentence.
 #[deprecated(note = "these counts say nothing of workloads; use `Overview::sentence`")]
 pub fn sentence(severity: Severity, can_lose: CanLose, problems: &[Problem]) -> String {
     let relays = plural(can_lose.relays, "relay");
@@ -62,7 +62,7 @@ fn describe_state(severity: Severity, problems: &[Problem]) -> String {
     }
 }
 
-/// Clients notice what is down, so that comes before the lost host that is its cause.
+/// Lists what is down before the lost host that caused it, because the outage is what clients notice.
 fn headline(worst: &Incident<'_>, problems: &[Problem]) -> String {
     let cause = &worst.cause.message;
     if worst.cause.code == "WORKLOAD_DOWN" {
@@ -79,11 +79,11 @@ fn headline(worst: &Incident<'_>, problems: &[Problem]) -> String {
     }
 }
 
-/// A member's number, name and roles.
+/// A member's ID, name and roles.
 pub type Member = (NodeId, String, Vec<Role>);
 
-/// The page of the node with this status, whose clock shows `now`. `heard` has the reports of other nodes, and `since`
-/// when each problem was first seen.
+/// Builds the page from a node's status and its wall clock time `now`. `heard` returns other nodes' reports, and
+/// `since` returns when a problem was first seen.
 pub fn overview(
     status: Status,
     now: WallTime,
@@ -144,7 +144,7 @@ pub fn overview(
     }
 }
 
-/// Adds what only the cluster's state says of each node.
+/// Adds the node details that are only available from the cluster state.
 pub(crate) fn add_records(cards: &mut [NodeCard], state: &postroad_cluster::state::ClusterState) {
     for card in cards {
         card.drained = state.workloads.drained.contains(&card.id);

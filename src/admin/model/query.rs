@@ -1,3 +1,3 @@
-//! The query of an address, which has every filter of a page.
+//! Re-exports the URL query type, which holds all of a page's filters.
 
 pub use postroad_api::query::{Query, decode};

@@ -1,22 +1,22 @@
-//! A state as lines of text, each marked with its change since the turn before.
+//! Renders an actor's state as lines of text, with a diff against the state before the last turn.
 
 use postroad_core::collect::StableSort;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-/// The maximum number of lines of one state; `--json` has all of it.
+/// The maximum number of lines per state. `--json` has the full state.
 const LINES_MAX: usize = 400;
 
-/// An unchanged part with more values than this is folded.
+/// Unchanged subtrees with more values than this are collapsed.
 const UNFOLDED_MAX: usize = 12;
 
-/// To what depth unchanged parts are shown.
+/// Unchanged subtrees are collapsed from this depth on.
 const DEPTH_MAX: usize = 5;
 
 /// The maximum length of one value, in characters.
 const VALUE_CHARS_MAX: usize = 160;
 
-/// The change of a line.
+/// How a line changed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Change {
@@ -34,11 +34,11 @@ pub enum Change {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Line {
     pub depth: usize,
-    /// Its name, or its index in a list.
+    /// The field name or list index.
     pub key: String,
-    /// Its value, or how many values are in it.
+    /// The value, or the number of children of a collapsed subtree.
     pub value: String,
-    /// Its value before, if that was another.
+    /// The previous value, if it changed.
     pub before: Option<String>,
     pub change: Change,
 }
@@ -47,13 +47,13 @@ pub struct Line {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Lines {
     pub lines: Vec<Line>,
-    /// How many were left out.
+    /// The number of omitted lines.
     pub left_out: usize,
-    /// How many have changed.
+    /// The number of changed lines.
     pub changed: usize,
 }
 
-/// `after` as lines, compared with `before` if there is one.
+/// Renders `after` as lines, diffed against `before` if that is given.
 pub fn lines(before: Option<&Value>, after: &Value) -> Lines {
     let mut maker = Maker { made: Lines::default() };
     match before {
@@ -67,7 +67,7 @@ struct Maker {
     made: Lines,
 }
 
-/// How many values are in it.
+/// The number of values in a JSON tree.
 fn size(value: &Value) -> usize {
     match value {
         Value::Array(items) => items.iter().map(size).sum::<usize>() + 1,
@@ -76,7 +76,7 @@ fn size(value: &Value) -> usize {
     }
 }
 
-/// A value in a few words.
+/// Formats a value, truncating it if it is long.
 pub fn short(value: &Value) -> String {
     let text = match value {
         Value::Null => "–".to_owned(),
@@ -120,7 +120,7 @@ impl Maker {
         let both = before.zip(after);
         let line =
             |value: String, before: Option<String>, change| Line { depth, key: key.to_owned(), value, before, change };
-        // Parts of one type are compared inside; if the type has changed, both are shown.
+        // Recurse into containers of the same type. If the type changed, show both values.
         let inside = both
             .is_none_or(|(before, after)| !is_leaf(before) && !is_leaf(after) && before.is_array() == after.is_array());
         if is_leaf(shown) || !inside {
@@ -131,7 +131,7 @@ impl Maker {
             return self.push(line(folded(shown), None, change));
         }
         if depth > 0 || !key.is_empty() {
-            // Changes inside are marked there.
+            // Changes to children are marked on the children.
             let own = if both.is_some() { Change::Same } else { change };
             self.push(line(String::new(), None, own));
         }
@@ -142,7 +142,7 @@ impl Maker {
     }
 }
 
-/// A short form of a part that is not shown.
+/// The placeholder for a collapsed subtree.
 fn folded(value: &Value) -> String {
     match value {
         Value::Array(items) => format!("[ {} ]", items.len()),
@@ -153,7 +153,7 @@ fn folded(value: &Value) -> String {
 
 type Part<'a> = (String, Option<&'a Value>, Option<&'a Value>);
 
-/// The children of two values, side by side.
+/// Pairs up the children of two values.
 fn parts<'a>(before: Option<&'a Value>, after: Option<&'a Value>) -> Vec<Part<'a>> {
     if let Some(Value::Array(_)) = after.or(before) {
         let items = |value: Option<&'a Value>| value.and_then(Value::as_array).map_or(&[][..], Vec::as_slice);
@@ -173,7 +173,7 @@ fn parts<'a>(before: Option<&'a Value>, after: Option<&'a Value>) -> Vec<Part<'a
     keys.into_iter().map(|key| (key.clone(), get(before, key), get(after, key))).collect()
 }
 
-/// Numbers in numeric order, before text.
+/// A sort key that orders numbers numerically, and before text.
 fn natural(key: &str) -> (u64, &str) {
     (key.parse().unwrap_or(u64::MAX), key)
 }

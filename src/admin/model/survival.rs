@@ -1,5 +1,5 @@
-//! The last line of `status`: whether the fleet would survive the loss of one host. For workloads, it only sums up the
-//! verdicts that they come with.
+//! Produces the last line of `status`: whether the cluster would survive the loss of one host. For workloads, it only
+//! summarizes the verdicts in their statuses.
 
 use postroad_actors::{
     control::status::ControlView,
@@ -8,23 +8,23 @@ use postroad_actors::{
 };
 use postroad_cluster::{id::Name, printable::some};
 
-/// The verdict of a node that lacks the leader's reports.
+/// The verdict if the node does not have the leader's reports.
 #[doc(hidden)]
 pub const UNKNOWN: &str = "What it would survive is unknown while no leader answers.";
 
-/// The verdict of a node whose answer has none on its workloads.
+/// The verdict if the node's response has no verdicts for its workloads.
 const EARLIER_RELEASE: &str = "The control plane and the relays can lose any one host. What the workloads would \
                                survive is unknown, since a node of an earlier release has answered.";
 
-/// Whether an address is a URL with a host name, by which clients elsewhere find it.
+/// Whether an address is a URL with a host name, which remote clients can use to find it.
 pub fn is_named(address: &str) -> bool {
     address.split_once("://").is_some_and(|(_, rest)| rest != "*" && !rest.starts_with("*/"))
 }
 
-/// Whether the fleet would survive the loss of any one host without an exception, and the same as a sentence.
-/// `status`, `diagnose` and the console all print it.
+/// Returns whether the cluster would fully survive the loss of any one host, and a sentence that explains it. `status`,
+/// `diagnose` and the console all print that sentence.
 pub fn verdict(control: &ControlView, relays: &Relays, workloads: &[WorkloadStatus]) -> (bool, String) {
-    // A leader that has lost its majority takes some seconds to step down.
+    // A leader that has lost quorum takes a few seconds to step down.
     let live = control.voters().filter(|voter| voter.live != Some(false)).count();
     if control.leader.is_none() || live <= control.voters().count() / 2 {
         return (false, UNKNOWN.to_owned());
@@ -48,14 +48,14 @@ pub fn verdict(control: &ControlView, relays: &Relays, workloads: &[WorkloadStat
     sum_up(workloads)
 }
 
-/// Whether the control nodes would be left without a majority if the host of this node failed.
+/// Whether the control plane would lose quorum if this node's host failed.
 pub fn takes_control_majority(control: &ControlView, relays: &Relays, node: &str) -> bool {
     let lost = host_name(relays, node);
     let left = control.voters().filter(|voter| voter.live != Some(false) && host_name(relays, &voter.name) != lost);
     left.count() <= control.voters().count() / 2
 }
 
-/// Whether one host has all relays that are ready.
+/// Whether all ready relays are on one host.
 fn has_relays_on_one_host(relays: &Relays) -> bool {
     let ready = relays.list.iter().filter(|relay| relay.state == RelayState::Ready);
     let mut hosts = ready.map(|relay| host_name(relays, &relay.name));
@@ -63,13 +63,13 @@ fn has_relays_on_one_host(relays: &Relays) -> bool {
     hosts.all(|host| Some(host) == first)
 }
 
-/// The name of a node's host. Every control node is a relay, and one that declares no host has its own.
+/// The name of a node's host. Every control node is a relay. A relay that declares no host counts as its own host.
 fn host_name<'a>(relays: &'a Relays, node: &'a str) -> &'a str {
     let relay = relays.list.iter().find(|relay| relay.name == node);
     relay.and_then(|relay| relay.domain.host.as_ref()).map_or(node, Name::as_str)
 }
 
-/// The verdict where the control plane and the relays can lose a host. Only what runs can survive.
+/// The verdict when the control plane and the relays can tolerate losing a host. Only running workloads can survive.
 fn sum_up(workloads: &[WorkloadStatus]) -> (bool, String) {
     let mut down = Vec::new();
     let mut weak = Vec::new();
@@ -100,8 +100,8 @@ fn sum_up(workloads: &[WorkloadStatus]) -> (bool, String) {
     (false, format!("{outage}. The rest survives the loss of any one host{exceptions}.{sites}"))
 }
 
-/// A further sentence about the workloads that one more loss would leave with too few voters; empty if there is none.
-/// Those hosts need not be the ones that the control plane depends on.
+/// An extra sentence about workloads that would lose their quorum of voters after one more failure, or an empty string.
+/// Their voters may be on different hosts than the control plane.
 fn warning_about_voters(workloads: &[WorkloadStatus]) -> String {
     let mut names = Vec::new();
     for workload in workloads.iter().filter(|workload| workload.is_wanted()) {
@@ -117,7 +117,7 @@ fn warning_about_voters(workloads: &[WorkloadStatus]) -> String {
     }
 }
 
-/// A further sentence about those of these workloads that depend on one site; empty if none does.
+/// An extra sentence about workloads that depend on a single site, or an empty string.
 fn warning_about_sites(workloads: &[&WorkloadStatus]) -> String {
     let mut names = Vec::new();
     for workload in workloads {
@@ -141,7 +141,7 @@ mod tests {
 
     use super::*;
 
-    /// Three control nodes of one site, on these hosts.
+    /// Three control nodes in one site, on these hosts.
     fn fleet(hosts: [&str; 3]) -> (ControlView, Relays) {
         let mut members = Vec::new();
         let mut relays = Relays::default();

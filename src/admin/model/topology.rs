@@ -1,5 +1,5 @@
-//! Nodes, relays in their failure domains, sessions, and the circuits that carry flows.
-//! [`chart`](crate::console::chart) draws them.
+//! The model for the Topology page: nodes, relays grouped by failure domain, sessions and circuits.
+//! [`chart`](crate::console::chart) draws it.
 
 use std::collections::{BTreeMap, btree_map::Entry};
 
@@ -17,31 +17,31 @@ pub struct RelayBox {
     pub state: RelayState,
     /// Whether it is on a control node.
     pub local: bool,
-    /// Whether it leads the control plane.
+    /// Whether it is the control plane's leader.
     pub leads: bool,
     /// Whether it is unreachable.
     pub silent: bool,
-    /// Sessions at it.
+    /// The number of its sessions.
     pub sessions: usize,
-    /// Bytes that it has forwarded.
+    /// The total bytes that it has forwarded.
     pub bytes: u64,
-    /// Flows over it, as nodes report them.
+    /// The number of flows that it carries, as reported by the nodes.
     pub flows: u64,
-    /// Bytes that it forwards a second.
+    /// The bytes that it forwards per second.
     #[serde(default)]
     pub forwards: Option<u64>,
 }
 
-/// Relays that fail together, as declared by their operators.
+/// Relays that fail together, according to their declared failure domain.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Domain {
-    /// What they share, as text; empty if nothing was declared.
+    /// The name of the shared failure domain, or an empty string if none was declared.
     pub name: String,
     /// The relays.
     pub hubs: Vec<RelayBox>,
 }
 
-/// A node that is no relay.
+/// A node that is not a relay.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NodeBox {
     pub id: NodeId,
@@ -52,46 +52,46 @@ pub struct NodeBox {
     pub flows: u64,
 }
 
-/// A session of a node with a relay.
+/// A node's session with a relay.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SessionLine {
     pub node: NodeId,
     pub relay: NodeId,
     /// Whether it is established.
     pub up: bool,
-    /// Its last round trip, in microseconds.
+    /// Its last round-trip time, in microseconds.
     pub round_trip_us: Option<u64>,
 }
 
-/// A circuit over its relay.
+/// A circuit and the relay that carries it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CircuitLine {
-    /// One end; the one with the lower number.
+    /// The end with the lower node ID.
     pub one: NodeId,
     /// The other end.
     pub other: NodeId,
-    /// The circuit's number.
+    /// The circuit's ID.
     #[serde(default)]
     pub circuit: u64,
-    /// The relay that carries it; none if no relay does.
+    /// The relay that carries it, or `None` if it is waiting for one.
     pub relay: Option<NodeId>,
-    /// Flows on it.
+    /// The number of flows on it.
     pub flows: u64,
-    /// Bytes over it, in both directions.
+    /// The total bytes transferred in both directions.
     pub bytes: u64,
-    /// Moves so far.
+    /// How often it has changed relays.
     pub moves: u64,
     /// Why it is on that relay.
     pub choice: String,
 }
 
-/// The data of the picture.
+/// The model for the Topology page.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Topology {
     pub cluster: String,
-    /// The time of the page.
+    /// When the page was built.
     pub now: WallTime,
-    /// Relays by failure domain: those of control nodes first.
+    /// The relays by failure domain, with those on control nodes first.
     pub domains: Vec<Domain>,
     /// The other nodes.
     pub leaves: Vec<NodeBox>,
@@ -102,7 +102,7 @@ pub struct Topology {
 }
 
 impl Topology {
-    /// Gives the name of a node that is in it, or its number.
+    /// Returns a function that maps a node ID to its name, or to the ID itself if the node is unknown.
     pub fn names(&self) -> impl Fn(NodeId) -> String {
         let hubs = self.domains.iter().flat_map(|domain| &domain.hubs).map(|hub| (hub.id, &hub.name));
         let leaves = self.leaves.iter().map(|leaf| (leaf.id, &leaf.name));
@@ -111,9 +111,9 @@ impl Topology {
     }
 }
 
-/// The topology of a fleet.
+/// Builds the topology from the overview.
 pub fn topology(overview: &Overview) -> Topology {
-    // The circuits, sessions and flows of an unreachable node are not shown: its last report is history.
+    // Omit the circuits, sessions and flows of unreachable nodes, because their last reports are stale.
     let stats = || overview.cards.iter().filter_map(NodeCard::current);
     let mut threads: Vec<CircuitLine> = Vec::new();
     let mut known: BTreeMap<(NodeId, NodeId, u64), usize> = BTreeMap::new();
@@ -123,7 +123,7 @@ pub fn topology(overview: &Overview) -> Topology {
             let other = from.id.max(circuit.peer);
             let flows = circuit.flows;
             match known.entry((one, other, circuit.circuit)) {
-                // Both ends report it; the one that opens flows knows their number.
+                // Both ends report the circuit, but only the end that opens flows knows how many there are.
                 Entry::Occupied(at) => {
                     let thread = &mut threads[*at.get()];
                     thread.flows = thread.flows.max(flows);

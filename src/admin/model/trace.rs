@@ -1,4 +1,5 @@
-//! One request across nodes: every step of a trace, in the order of time, each with its cause.
+//! The model for the Trace page: the steps of one request across all nodes, in chronological order, each with its
+//! cause.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,15 +12,14 @@ use serde::{Deserialize, Serialize};
 
 use super::actor::name;
 
-/// The largest difference of two nodes' clocks with which a step of one can still be the cause of an earlier one of the
-/// other, in microseconds.
+/// The clock skew that is tolerated when linking a step to its cause on another node, in microseconds.
 const SKEW_US: u64 = 5_000;
 
-/// One step: an actor's turn with a message, or work of a node outside its actors.
+/// One step: an actor's turn for one message, or work that a node does outside its actors.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TraceSpan {
     pub node: String,
-    /// The actor's path; `api` or `group` for other work.
+    /// The actor's path, or `api` or `group` for other work.
     pub place: String,
     /// The number of the actor's event.
     pub event: Option<u64>,
@@ -27,19 +27,19 @@ pub struct TraceSpan {
     pub kind: String,
     /// The sender of the message, or the requester of the work.
     pub sender: String,
-    /// Its start, in microseconds since 1970 by the node's wall clock.
+    /// The start time on the node's wall clock, as a Unix time in microseconds.
     pub began_us: u64,
-    /// How long after the first step's message was sent, in microseconds.
+    /// The start time relative to when the trace's first message was sent, in microseconds.
     pub after_us: u64,
-    /// How long the message waited before, in microseconds.
+    /// How long the message waited before it was handled, in microseconds.
     pub waited_us: u64,
-    /// How long it took, in microseconds; nothing while it is running or if it failed.
+    /// The duration in microseconds, or `None` if the step is still running or failed.
     pub took_us: Option<u64>,
     /// Its result: the names of effects, or the outcome.
     pub effects: Vec<String>,
     /// Why it failed, if it did.
     pub failure: Option<String>,
-    /// The step in this list that caused it, if it is known.
+    /// The index of the step that caused this step, if known.
     pub cause: Option<usize>,
 }
 
@@ -48,7 +48,7 @@ impl TraceSpan {
         self.began_us.saturating_sub(self.waited_us)
     }
 
-    /// Its place in the order of time.
+    /// The sort key for chronological order.
     fn order(&self) -> (u64, &str, &str, Option<u64>) {
         (self.began_us, &self.node, &self.place, self.event)
     }
@@ -62,42 +62,41 @@ impl TraceSpan {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NodeTrace {
     pub steps: Vec<TraceSpan>,
-    /// Whether there are more that it left out.
+    /// Whether the list was truncated.
     pub cut: bool,
 }
 
-/// A node that did not answer.
+/// A node that did not respond.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct UnreachableNode {
     pub node: String,
     pub reason: String,
 }
 
-/// The page.
+/// The model for the Trace page.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Trace {
     pub id: TraceId,
-    /// The time of the page.
+    /// When the page was built.
     pub now: WallTime,
     /// When its first message was sent.
     pub began: Option<WallTime>,
-    /// From then to the end of its last step, in microseconds.
+    /// The time from then until the end of the last step, in microseconds.
     pub duration_us: u64,
-    /// The steps, in the order of time.
+    /// The steps in chronological order.
     pub steps: Vec<TraceSpan>,
-    /// The number of nodes that were asked.
+    /// The number of nodes that were queried.
     pub asked: usize,
-    /// Nodes with steps in it, in the order of their first ones.
+    /// The nodes that have steps, in the order of their first step.
     pub nodes: Vec<String>,
-    /// Nodes that did not answer: their steps are missing.
+    /// The nodes that did not respond, whose steps are missing.
     pub silent: Vec<UnreachableNode>,
-    /// Nodes with more steps than they sent.
+    /// The nodes whose steps were truncated.
     pub cut: Vec<String>,
 }
 
 impl Trace {
-    /// Cuts the page to its limits. It may come from another node, and the code that draws it compares steps with each
-    /// other.
+    /// Truncates the page to its limits. It may come from another node, and the drawing code compares steps pairwise.
     #[must_use]
     pub fn bounded(mut self) -> Self {
         self.steps.truncate(TRACE_PAGE_STEPS_MAX);
@@ -111,7 +110,7 @@ impl Trace {
         self
     }
 
-    /// A summary in a line.
+    /// A one-line summary.
     pub fn describe(&self) -> String {
         let Some(began) = self.began else { return format!("{} nodes were asked", self.asked) };
         let nodes = self.nodes.len();
@@ -125,7 +124,7 @@ impl Trace {
     }
 }
 
-/// The part of one node: the turns of its actors, and its own steps.
+/// Builds one node's part of a trace from its actors' turns and its other steps.
 pub fn part(
     node: &str,
     turns: &[(std::sync::Arc<str>, JournalEntryView)],
@@ -169,7 +168,7 @@ pub fn part(
     NodeTrace { steps, cut }
 }
 
-/// Cuts a node's answer to the limit, and attributes every step to that node, because the node may be compromised.
+/// Truncates a node's response and attributes every step to that node, because the node may be compromised.
 fn checked(node: &str, mut part: NodeTrace) -> NodeTrace {
     part.cut |= part.steps.len() > TRACE_SHOWN_MAX;
     part.steps.truncate(TRACE_SHOWN_MAX);
@@ -179,7 +178,7 @@ fn checked(node: &str, mut part: NodeTrace) -> NodeTrace {
     part
 }
 
-/// The trace from the parts of all nodes. `names` has the nodes' names by number, as senders are written: `n3`.
+/// Merges the parts from all nodes into a trace. `names` maps sender IDs such as `n3` to node names.
 pub fn trace(
     id: TraceId,
     now: WallTime,
@@ -224,8 +223,7 @@ pub fn trace(
     }
 }
 
-/// Steps in the order of time, and where those of each sender are: comparing each step with every other would take
-/// seconds for a large fleet.
+/// An index of the chronological steps by sender. Comparing every pair of steps would take seconds in a large cluster.
 struct Causes<'a> {
     steps: &'a [TraceSpan],
     by_place: BTreeMap<(&'a str, &'a str), Vec<usize>>,
@@ -326,7 +324,7 @@ mod tests {
         assert_eq!((nothing.began, nothing.duration_us, nothing.steps.len()), (None, 0, 0));
     }
 
-    // A compromised node sends more than it may, in the name of others and of any time.
+    // A compromised node sends too many steps, with other nodes' names and arbitrary times.
     #[test]
     fn what_a_node_answers_is_its_own_and_bounded() {
         let forged = |at: u64| step("ams", "api", "nobody", u64::MAX - at, at, u64::MAX);

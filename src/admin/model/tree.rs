@@ -1,4 +1,5 @@
-//! The supervision tree: the address says which branches are open, and each closed one shows the worst status below it.
+//! The model for the Tree page: a node's supervision tree. The URL determines which branches are open, and each
+//! collapsed branch shows the worst status inside it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,10 +11,10 @@ use super::{
     query::Query,
 };
 
-/// The maximum number of branches on one page; the search finds the others.
+/// The maximum number of branches per page. Use the search to find the others.
 const BRANCHES_MAX: usize = 1_000;
 
-/// The condition of an actor at a glance, best first.
+/// A summary of an actor's condition, ordered from best to worst.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum ActorCondition {
@@ -22,13 +23,13 @@ pub enum ActorCondition {
     #[serde(rename = "well")]
     Healthy,
     Restarted,
-    /// Many events wait for it.
+    /// Many events are waiting in its mailbox.
     Deep,
-    /// Its present turn takes too long.
+    /// Its current turn is taking too long.
     Stuck,
-    /// It waits for its restart.
+    /// It is waiting to be restarted.
     Restarting,
-    /// It will not restart by itself.
+    /// It will not restart automatically.
     Failed,
 }
 
@@ -44,13 +45,13 @@ pub fn condition(row: &ActorRow) -> ActorCondition {
     }
 }
 
-/// One branch, in the order in which it is shown.
+/// One row of the tree.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Branch {
     pub path: String,
     /// The last part of its path.
     pub name: String,
-    /// Its depth.
+    /// Its depth in the tree.
     pub level: usize,
     /// The name of its behavior.
     pub kind: String,
@@ -58,15 +59,15 @@ pub struct Branch {
     pub condition: ActorCondition,
     /// How many children it has.
     pub children: usize,
-    /// Whether they are shown.
+    /// Whether its children are shown.
     pub open: bool,
-    /// How many actors are below it.
+    /// The number of its descendants.
     pub below: usize,
-    /// The worst of them, if it has a problem.
+    /// The descendant in the worst condition, if any has a problem.
     pub worst: Option<(ActorCondition, String)>,
-    /// Events that wait for it, and for those below.
+    /// The events waiting for this actor and its descendants.
     pub depth: usize,
-    /// Messages handled per second, by this actor and those below it.
+    /// The messages handled per second by this actor and its descendants.
     pub rate: f64,
     pub restarts: u64,
     /// Its last restarts, newest first.
@@ -75,25 +76,25 @@ pub struct Branch {
     pub found: bool,
 }
 
-/// The page.
+/// The model for the Tree page.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Tree {
     pub node: String,
-    /// How many actors there are.
+    /// The total number of actors.
     pub total: usize,
-    /// How many match the search; nothing without one.
+    /// The number of actors that match the search, or `None` if there is no search.
     pub found: Option<usize>,
     pub branches: Vec<Branch>,
-    /// How many were left out.
+    /// The number of omitted branches.
     pub left_out: usize,
 }
 
 impl Tree {
-    /// The query with this branch opened, or closed.
+    /// The query with this branch toggled.
     pub fn toggled(&self, branch: &Branch, query: &Query) -> Query {
         let mut open = opened(query);
         if open.is_empty() {
-            // The branches that are open by default have to be named once another one is.
+            // An explicit list replaces the default, so it has to include the branches that are open by default.
             open = self.branches.iter().filter(|branch| branch.open).map(|branch| branch.path.clone()).collect();
         }
         if branch.open {
@@ -110,7 +111,7 @@ impl Tree {
     }
 }
 
-/// The numbers of everything below a branch.
+/// The totals for a branch's descendants.
 #[derive(Clone, Debug, Default)]
 struct Sum {
     below: usize,
@@ -119,12 +120,13 @@ struct Sum {
     worst: (ActorCondition, String),
 }
 
-/// The branches that a query opens: those that it names, or by default the first two levels.
+/// The branches that a query opens explicitly. If this is empty, [`tree`] opens the top levels by default.
 pub fn opened(query: &Query) -> BTreeSet<String> {
     query.get("open").split(',').filter(|path| !path.is_empty()).map(str::to_owned).collect()
 }
 
-/// The page for a query. `history` gives the restarts of one actor, and is called only for those that have some.
+/// Builds the page for a query. `history` returns an actor's restarts, and is only called for actors that have
+/// restarted.
 pub fn tree(node: &str, rows: &[ActorRow], query: &Query, history: impl Fn(&str) -> Vec<RestartView>) -> Tree {
     let words = query.get("q").to_lowercase();
     let opened = opened(query);
@@ -132,7 +134,7 @@ pub fn tree(node: &str, rows: &[ActorRow], query: &Query, history: impl Fn(&str)
         !words.is_empty()
             && words.split_whitespace().all(|word| row.path.to_lowercase().contains(word) || row.kind.contains(word))
     };
-    // The supervisors of a match are shown with it.
+    // Also show the ancestors of each match.
     let mut above = BTreeSet::new();
     let mut found = 0;
     for row in rows.iter().filter(|row| hit(row)) {
@@ -189,7 +191,7 @@ pub fn tree(node: &str, rows: &[ActorRow], query: &Query, history: impl Fn(&str)
     Tree { node: node.to_owned(), total: rows.len(), found: (!words.is_empty()).then_some(found), branches, left_out }
 }
 
-/// The numbers below each branch, by path.
+/// The totals for each branch's descendants, by path.
 fn sums(rows: &[ActorRow]) -> BTreeMap<&str, Sum> {
     let mut sums: BTreeMap<&str, Sum> = BTreeMap::new();
     for row in rows {
@@ -253,7 +255,7 @@ mod tests {
         assert_eq!(tree.branches[2].worst, None);
         let (paths, _) = shown("open=node,node/links");
         assert_eq!(paths.len(), 83);
-        // A branch is opened beside the default ones, and closed again.
+        // Open a branch in addition to the default branches, then close it again.
         let query = tree.toggled(links, &Query::default());
         let (paths, tree) = shown(&format!("open={}", query.get("open")));
         assert_eq!(paths.len(), 83);

@@ -1,7 +1,7 @@
-//! The last hour of a workload: its requests, errors, latency, CPU and memory.
+//! The model for a workload's usage charts: requests, errors, latency, CPU and memory over the last hour.
 //!
-//! - [`history`]: what a node keeps of its own counters, and its part of the page
-//! - [`merge`]: the page, from the parts of all nodes
+//! - [`history`]: each node's history of its own counters, and its part of the page
+//! - [`merge`]: combines the parts from all nodes into the page
 
 pub(crate) mod history;
 pub(crate) mod merge;
@@ -11,55 +11,55 @@ use std::time::Duration;
 use postroad_core::time::WallTime;
 use serde::{Deserialize, Serialize};
 
-/// The time that one point stands for. An hour of them is about as wide as a small chart has pixels.
+/// The time covered by one point. An hour then has about as many points as a small chart has pixels.
 pub(crate) const INTERVAL: Duration = Duration::from_secs(30);
 
-/// The points of a page, with the unfinished one.
+/// The number of points on a page, including the incomplete current point.
 pub(crate) const POINTS: usize = 120;
 
-/// How far back the points reach.
+/// The total time covered by the points.
 pub(crate) const SPAN: Duration = Duration::from_secs(INTERVAL.as_secs() * POINTS as u64);
 
-/// Stands for a latency beyond the last bound of the ingress's histogram.
+/// The placeholder for a latency above the last bound of the ingress's histogram.
 pub(crate) const LATENCY_BEYOND_MS: u64 = 60_000;
 
-/// The start of the interval that `time` is in. Intervals follow the wall clock, so that all nodes have the same ones.
+/// The start of the interval that contains `time`. Intervals are aligned to the wall clock, so all nodes agree on them.
 pub(crate) const fn interval_of(time: WallTime) -> WallTime {
     WallTime(time.0 - time.0 % INTERVAL.as_millis() as u64)
 }
 
-/// The page of one workload.
+/// The usage page for one workload.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Usage {
     pub(crate) now: WallTime,
-    /// The node whose placement is picked. Latency is always that of all placements.
+    /// The selected node, if any. Latency always covers all placements.
     pub(crate) on: Option<String>,
-    /// Whether the workload has an HTTP address, or had one within the hour.
+    /// Whether the workload has an HTTP address, or had one in the last hour.
     pub(crate) has_http: bool,
-    /// One for each interval, the oldest first. The last one is the present.
+    /// One point per interval, oldest first. The last point is the current value.
     pub(crate) points: Vec<Point>,
-    /// The nodes that do not answer. The points have what they sent earlier, if anything.
+    /// The nodes that are not responding. The points include any data that they sent earlier.
     pub(crate) silent: Vec<String>,
     /// The nodes whose release keeps no history.
     pub(crate) outdated: Vec<String>,
-    /// The nodes that were started or reloaded within the hour, and have lost what was before.
+    /// The nodes that started or reloaded in the last hour, and lost their earlier history.
     pub(crate) restarted: Vec<String>,
-    /// The node that has answered, if it could not ask the others.
+    /// The responding node, if it could not query the others.
     pub(crate) only_from: Option<String>,
 }
 
-/// One interval. A value is missing where no node knows it.
+/// One interval. A value is `None` if no node has data for it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Point {
-    /// When the interval begins.
+    /// The start of the interval.
     pub(crate) at: WallTime,
     pub(crate) requests_per_second: Option<f64>,
-    /// Answers with a status of 500 to 599.
+    /// The rate of 5xx responses.
     pub(crate) errors_per_second: Option<f64>,
-    /// The lowest bound of the histogram within which 95 % of the answers began, or [`LATENCY_BEYOND_MS`].
+    /// The p95 time to the start of a response, as the lowest histogram bound that covers it, or [`LATENCY_BEYOND_MS`].
     pub(crate) latency_ms: Option<u64>,
-    /// In hundredths of one core.
+    /// CPU usage as a percentage of one core.
     pub(crate) cpu_percent: Option<f64>,
-    /// At the end of the interval.
+    /// Memory usage at the end of the interval.
     pub(crate) memory_bytes: Option<u64>,
 }

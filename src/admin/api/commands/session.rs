@@ -1,4 +1,4 @@
-//! A command on its host, from the first frame of its tunnel to its end.
+//! Runs a remote command on its host, and streams its input and output through the tunnel until it exits.
 
 use std::{io, pin::pin, time::Duration};
 
@@ -18,14 +18,14 @@ use tokio::{
 
 use crate::api::{ApiState, jobs::no_engine};
 
-/// How often the client gets a heartbeat while the command prints nothing. If the command does not read its input, the
-/// end of the connection is never read, and only a failed write shows that the client has left.
+/// The heartbeat interval while the command prints nothing. If the command does not read its input, we never read EOF
+/// from the connection, and only a failed write reveals that the client disconnected.
 const BEAT_INTERVAL: Duration = Duration::from_secs(2);
 
 impl ApiState {
     /// Serves a tunnel from a control node.
     pub(in crate::api) async fn run_command(&self, mut client: Box<dyn PeerStream>) {
-        // The control node writes to the audit meanwhile.
+        // The control node writes the audit entry before it sends the first frame.
         let Ok(Ok(first)) = timeout(request::TIMEOUT, Frame::read(&mut client)).await else { return };
         let workloads = &self.node.components().workload;
         let _counted = workloads.count_job();
@@ -73,7 +73,7 @@ async fn attend(client: impl PeerStream, command: StartedCommand, workload: &Nam
             Some(Err(reason)) => Frame::Failed(failure(format!("the command was cut off: {reason}"), workload)),
             None => return,
         };
-        // A client that has left needs no answer.
+        // A client that disconnected does not need the final frame.
         let _ = last.write(&mut to_client).await;
         drop((from_client, to_client));
     };
@@ -85,9 +85,9 @@ async fn attend(client: impl PeerStream, command: StartedCommand, workload: &Nam
     tokio::join!(last_words, ending);
 }
 
-/// Completes when the client has left.
+/// Forwards the client's input to the command until the client disconnects.
 async fn pass_input(client: &mut (impl AsyncRead + Unpin), input: &mut CommandInput, control: &dyn CommandControl) {
-    // A command may close its input or exit at any time, which is no failure of it.
+    // A command may close its input or exit at any time, so write errors are ignored.
     while let Ok(frame) = Frame::read(client).await {
         match frame {
             Frame::Input(bytes) => drop(input.write_all(&bytes).await),
@@ -98,7 +98,7 @@ async fn pass_input(client: &mut (impl AsyncRead + Unpin), input: &mut CommandIn
     }
 }
 
-/// Returns how the command has ended, or fails when the client has left.
+/// Forwards the command's output and returns its exit status. Fails if the client disconnects.
 async fn pass_output(
     client: &mut (impl AsyncWrite + Unpin),
     output: &mut CommandOutput,
@@ -126,7 +126,7 @@ async fn beating<T>(client: &mut (impl AsyncWrite + Unpin), awaited: impl Future
     }
 }
 
-/// Ends a command whose client has left. The hang-up signal is sent before the input is closed, so that a database
+/// Stops a command whose client disconnected. The hang-up signal is sent before the input is closed, so that a database
 /// restore does not mistake half a dump for a complete one.
 async fn abandon(StartedCommand { input, output, control }: StartedCommand) {
     let _ = control.hang_up().await;
@@ -153,7 +153,7 @@ mod tests {
 
     use super::*;
 
-    /// A command that only a kill ends.
+    /// A command that only exits when it is killed.
     #[derive(Default)]
     struct Stubborn(Mutex<Vec<&'static str>>);
 

@@ -1,5 +1,5 @@
-//! The handlers of `/api/console/explain` and of the request to each node: its circuits with the table of the decision
-//! itself.
+//! Handlers for `/api/console/explain`, which shows why circuits use their relays. Each node contributes its circuits,
+//! along with the data behind each decision.
 
 use std::collections::BTreeSet;
 
@@ -25,7 +25,7 @@ impl ApiState {
         Ok(endpoint::CIRCUITS_PAGE.answer(&self.circuits(&call.filters())))
     }
 
-    /// This node's circuits on their relays, of one link if the query names one.
+    /// This node's circuits and their relays, filtered by link if the query specifies one.
     fn circuits(&self, query: &Query) -> Vec<CircuitExplanation> {
         let context = self.context();
         let Some(accepted) = context.snapshot() else { return Vec::new() };
@@ -67,7 +67,8 @@ impl ApiState {
         all.filter(|explanation| link.is_empty() || explanation.links.iter().any(|name| name == link)).collect()
     }
 
-    /// The page: of all nodes on a control node; other nodes ask one, and know only their own circuits by themselves.
+    /// Builds the page from all nodes on a control node. Other nodes ask a control node, and fall back to their own
+    /// circuits.
     pub(super) async fn explain_page(&self, call: &ApiRequest) -> ApiResult {
         let query = &call.filters();
         if self.consensus().is_err() && !call.forwarded {
@@ -121,26 +122,26 @@ impl ApiState {
             return consensus.state().links.values().map(|link| link.name.to_string()).collect();
         }
         let Some(accepted) = self.context().snapshot() else { return Vec::new() };
-        // The links that the cluster makes for a workload have its name, and would hide it from `postroad explain`.
+        // Internal links for a workload share its name, and would shadow it in `postroad explain`.
         let added_links = accepted.content.links.iter().filter(|(id, _)| !id.leads_to_replica());
         let names: BTreeSet<_> = added_links.map(|(_, link)| link.name.to_string()).collect();
         names.into_iter().collect()
     }
 
-    /// The circuits of every node that has some and answers.
+    /// Collects the circuits from every responsive node that has any.
     async fn all_circuits(&self, overview: &Overview, query: &Query) -> (Vec<CircuitExplanation>, Vec<String>) {
         let mut circuits = self.circuits(query);
         let Some(service) = self.node.service() else { return (circuits, Vec::new()) };
         let address = query.only(&["link"]).address("/api/console/circuits");
         let mut asking = JoinSet::new();
         let mut silent = Vec::new();
-        // A silent node may have opened some since its last answer.
+        // An unresponsive node may have opened circuits since its last response.
         let may_have_circuits = overview
             .cards
             .iter()
             .filter(|card| card.silent() || card.heard.stats.as_ref().is_none_or(|stats| !stats.circuits.is_empty()));
         for card in may_have_circuits.filter(|card| card.id != self.context().me) {
-            // Unreachable nodes are not waited for: every other second all nodes are asked again anyway.
+            // Do not wait for unreachable nodes. All nodes are polled again every two seconds anyway.
             if card.silent() {
                 silent.push(card.name.clone());
                 continue;
@@ -153,7 +154,7 @@ impl ApiState {
         }
         while let Some(Ok((name, found))) = asking.join_next().await {
             match found {
-                // A node speaks for itself.
+                // Overwrite the node name, so that a node can only report its own circuits.
                 Some(found) => {
                     circuits.extend(
                         found.into_iter().map(|explanation| CircuitExplanation { node: name.clone(), ..explanation }),

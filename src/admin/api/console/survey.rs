@@ -1,4 +1,4 @@
-//! Asks nodes for their part of a page, while somebody views that page.
+//! Polls nodes for their part of a page while someone is viewing that page.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -14,23 +14,23 @@ use tokio::{sync::Semaphore, task::JoinSet, time::timeout};
 
 use crate::model::answers::Answer;
 
-/// The greatest age of other nodes' answers while somebody views a page.
+/// How often other nodes are polled while someone is viewing a page.
 pub(super) const FLEET_AGE: Duration = Duration::from_secs(2);
 
-/// Nodes that are asked at the same time.
+/// How many nodes are queried concurrently.
 pub(super) const ASKED_MAX: usize = 8;
 
-/// How long a page waits for answers. A node that forwards the page waits a second for all of it.
+/// How long a page waits for responses. A node that forwards the request waits one second for the entire page.
 const WAIT: Duration = Duration::from_millis(400);
 
-/// An older answer is not shown. A round through 500 nodes that are 100 ms away takes less than half of this.
+/// Older responses are not shown. Polling 500 nodes that are 100 ms away takes less than half of this.
 const ANSWER_AGE_MAX: Duration = Duration::from_secs(15);
 
-/// The last answers of nodes to one request.
+/// The latest response from each node to one kind of request.
 #[derive(Debug)]
 pub(super) struct Survey<T> {
     answers: Arc<Mutex<BTreeMap<NodeId, Dated<T>>>>,
-    /// When the last round began. It is locked during a round, so that rounds never overlap.
+    /// When the last round started. The lock is held during a round, so that rounds never overlap.
     round: Arc<tokio::sync::Mutex<Option<MonotonicTime>>>,
 }
 
@@ -43,7 +43,7 @@ impl<T> Default for Survey<T> {
 }
 
 impl<T: Send + Sync + 'static> Survey<T> {
-    /// The recent answers of other `nodes` to `request`. Answers that come late are on the next page.
+    /// Returns recent responses to `request` from the other `nodes`. Late responses appear on the next refresh.
     pub(super) async fn ask<F: Future<Output = Answer<T>> + Send + 'static>(
         &self,
         context: &Arc<NodeContext>,

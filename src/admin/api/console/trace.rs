@@ -1,4 +1,4 @@
-//! The handlers of `/api/console/trace` and of the request to each node: the steps of one request, from every node.
+//! Handlers for `/api/console/trace`, which collect the steps of one traced request from every node.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -23,10 +23,10 @@ use crate::{
     },
 };
 
-/// How long the page waits for all nodes together: healthy ones answer within milliseconds.
+/// The overall timeout for all nodes. Healthy nodes respond within milliseconds.
 const SPANS_TIMEOUT: Duration = Duration::from_millis(700);
 
-/// The greatest age of a page that several people view.
+/// How long a trace page is cached, in case several people view it.
 const TRACE_AGE: Duration = Duration::from_millis(900);
 
 fn wanted(id: &str) -> Result<TraceId, Failure> {
@@ -36,7 +36,7 @@ fn wanted(id: &str) -> Result<TraceId, Failure> {
 }
 
 impl ApiState {
-    /// What this node knows of a trace.
+    /// Returns this node's part of a trace.
     pub(super) async fn steps_page(&self, call: &ApiRequest) -> ApiResult {
         let trace = wanted(call.filters().get("trace"))?;
         Ok(data(self.own_part(trace)))
@@ -49,7 +49,8 @@ impl ApiState {
         trace::part(context.name.as_str(), &turns, &context.trace_spans.of(trace), &times, TRACE_SHOWN_MAX)
     }
 
-    /// The page: of all nodes on a control node; other nodes ask one, and know only their own steps by themselves.
+    /// Builds the page from all nodes on a control node. Other nodes ask a control node, and fall back to their own
+    /// steps.
     pub(super) async fn trace_page(&self, call: &ApiRequest) -> ApiResult {
         let trace = wanted(&call.parameter)?;
         let address = format!("/api/console/trace/{trace}");
@@ -74,7 +75,7 @@ impl ApiState {
         Ok(output)
     }
 
-    /// The parts of every node that answers in time; the names of nodes by number.
+    /// Returns the parts from the nodes that respond in time, the unreachable nodes, and the node names by ID.
     async fn all_parts(
         &self,
         trace: TraceId,

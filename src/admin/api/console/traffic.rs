@@ -1,4 +1,4 @@
-//! The handlers of the pages Links, Addresses and Balancers, and of each node's part of these pages.
+//! Handlers for the Links, Addresses and Balancers pages, and for each node's part of them.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -32,20 +32,20 @@ use crate::{
     },
 };
 
-/// How long a report waits for checks that have just begun. The page waits twice as long for the report.
+/// How long a report waits for checks that have just started. The page waits twice as long for the report.
 const CHECKS_WAIT: Duration = Duration::from_millis(200);
 
-/// Where a page about the whole fleet comes from.
+/// The data source for a cluster-wide page.
 enum Source {
-    /// A control node has made it.
+    /// A control node built the page.
     Forwarded(Output),
-    /// This node makes it from the cluster's state, perhaps with a warning.
+    /// This node builds the page from the cluster state, possibly with a warning.
     Cluster(Arc<ClusterState>, Option<String>),
-    /// This node knows only itself, and warns of that.
+    /// This node only has its own data, and includes a warning about that.
     Own(String),
 }
 
-/// A node's report at `path`, after it has passed through `check`.
+/// Fetches a node's report from `path` and sanitizes it with `check`.
 async fn answer<T: DeserializeOwned>(
     service: Arc<ControlService>,
     node: NodeId,
@@ -78,7 +78,7 @@ impl ApiState {
         }
     }
 
-    /// The answers of other nodes together with this node's own, and the names that this node knows.
+    /// Combines the responses from other nodes with this node's own report and the node names that it knows.
     fn answers<T>(&self, mut by_node: BTreeMap<NodeId, Answer<T>>, own: T, state: Option<&ClusterState>) -> Answers<T> {
         let context = self.context();
         by_node.insert(context.me, Answer::Given(Arc::new(own)));
@@ -172,7 +172,7 @@ impl ApiState {
         state: &ClusterState,
     ) -> Result<Answers<NodeBalancers>, Failure> {
         let service = self.service()?;
-        // Their texts are checked where they become rows.
+        // The reports' strings are sanitized when they are turned into rows.
         let request = |node| answer(Arc::clone(service), node, "/api/console/node-balancers", std::convert::identity);
         let (others, own) = tokio::join!(survey.ask(self.context(), nodes, request), self.node_balancers());
         Ok(self.answers(others, own, Some(state)))

@@ -1,5 +1,5 @@
-//! The handlers of a workload's last hour, and of each node's part of it. Every node samples its own counters. A control
-//! node asks for the parts while somebody views the page.
+//! Handlers for a workload's usage over the last hour. Every node samples its own counters, and a control node collects
+//! each node's part while someone is viewing the page.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -36,17 +36,17 @@ use crate::{
     },
 };
 
-/// The greatest age of the counters in a part. A reading opens two files of each replica, so viewers share it.
+/// How long a counter reading is reused. A reading opens two files per replica, so viewers share it.
 const READING_AGE: Duration = Duration::from_millis(900);
 
-/// How often all other nodes are asked whether they have run or served a workload that is viewed. The cluster's state
-/// does not remember where a workload was.
+/// How often all other nodes are asked whether they ran or served a workload that is being viewed. The cluster state
+/// does not record where a workload ran in the past.
 const SEARCH_INTERVAL: Duration = Duration::from_mins(5);
 
-/// A part that is older says nothing of the present. A round through 500 nodes takes less than half of this.
+/// An older part no longer reflects the current state. Polling 500 nodes takes less than half of this.
 const PART_AGE_MAX: Duration = Duration::from_secs(15);
 
-/// Asks a node for its part, and keeps that.
+/// Fetches a node's part and caches it.
 async fn fetch(
     context: Arc<NodeContext>,
     service: Arc<ControlService>,
@@ -85,7 +85,7 @@ impl ApiState {
 
     /// Reads the counters unless the last reading is younger than `age`, and returns the time of the reading.
     fn read_counters(&self, age: Duration) -> WallTime {
-        // The lock is taken first, so that readings are recorded in their order.
+        // Take the lock first, so that readings are recorded in order.
         let mut history = lock(&self.cache.usage.history);
         let at = self.context().wall();
         if let Some(last) = history.read_at()
@@ -118,7 +118,7 @@ impl ApiState {
         Ok(data(self.own_usage(&workload_name(call)?)))
     }
 
-    /// The page, from any node.
+    /// Returns the usage page. Works on any node.
     pub(super) async fn usage_page(&self, call: &ApiRequest) -> ApiResult {
         let Ok(consensus) = self.consensus() else { return self.usage_by_control(call).await };
         let state = consensus.state();
@@ -137,7 +137,7 @@ impl ApiState {
         Ok(data(merge(&scope, &contributors)))
     }
 
-    /// The page of a control node, or else this node's own part alone.
+    /// Fetches the page from a control node, and falls back to this node's own part.
     async fn usage_by_control(&self, call: &ApiRequest) -> ApiResult {
         let workload = workload_name(call)?;
         let filters = call.filters().only(&["on"]);
@@ -150,13 +150,13 @@ impl ApiState {
         }
         let on = Some(filters.get("on")).filter(|on| !on.is_empty());
         let own = self.own_contributor(self.own_usage(&workload));
-        // Other nodes may have addresses of which this one does not know.
+        // Other nodes may have HTTP addresses that this node does not know about.
         let scope = Scope { now: self.context().wall(), made: WallTime(0), on, has_http: true };
         let only_from = Some(own.node.clone());
         Ok(data(Usage { only_from, ..merge(&scope, &[own]) }))
     }
 
-    /// The parts of the `present` nodes of a workload, and of all others that have one.
+    /// Collects the parts from the workload's current nodes (`present`) and from any other node that has usage data.
     async fn contributors(
         &self,
         state: &ClusterState,
@@ -177,7 +177,7 @@ impl ApiState {
         if present.contains(&context.me) || own.is_of_use(context.wall()) {
             contributors.push(self.own_contributor(own));
         }
-        // The search may have found further nodes.
+        // The search may have found more nodes.
         let mut others = with_former();
         others.remove(&context.me);
         for node in others {
@@ -194,7 +194,7 @@ impl ApiState {
         Ok(contributors)
     }
 
-    /// Asks `nodes`, and now and then the rest of the fleet. Parts that come late are on the next page.
+    /// Queries `nodes`, and occasionally the rest of the cluster. Late parts appear on the next refresh.
     async fn ask_for_parts(
         &self,
         state: &ClusterState,
@@ -214,7 +214,7 @@ impl ApiState {
         } else {
             BTreeSet::new()
         };
-        // The survey calls this only if it is free to begin a round. Otherwise the next page tries again.
+        // The survey only calls this if it can start a round. Otherwise, the next refresh tries again.
         let search_request = |node: NodeId| {
             *lock(&viewed.searched) = Some(now);
             request(node)

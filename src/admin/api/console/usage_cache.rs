@@ -1,4 +1,4 @@
-//! What a node keeps for the charts of workloads: its own history, and the parts of other nodes.
+//! The cache behind the workload usage charts: this node's own history, and the parts fetched from other nodes.
 
 use std::{
     collections::BTreeMap,
@@ -15,24 +15,24 @@ use crate::model::usage::{
     history::{History, Part},
 };
 
-/// The workloads whose parts a control node keeps: more than a few operators have open.
+/// How many workloads a control node caches parts for. This is more than a few operators would have open.
 const VIEWED_MAX: usize = 16;
 
 #[derive(Debug, Default)]
 pub(super) struct UsageCache {
     pub(super) history: Mutex<History>,
-    /// Each with the time of its last view.
+    /// The viewed workloads, each with the time when it was last viewed.
     viewed: Mutex<BTreeMap<Name, (MonotonicTime, Arc<Viewed>)>>,
-    /// All workloads share it, so that only one search at a time goes through the fleet.
+    /// Shared by all workloads, so that only one cluster-wide search runs at a time.
     pub(super) search: Survey<()>,
 }
 
-/// What is known of a workload that somebody views.
+/// The cached data for a workload that someone is viewing.
 #[derive(Debug, Default)]
 pub(super) struct Viewed {
     pub(super) survey: Survey<()>,
     pub(super) searched: Mutex<Option<MonotonicTime>>,
-    /// The last part of each node, and when it came. It stays when its node falls silent.
+    /// The last part from each node, and when it arrived. It is kept if the node becomes unreachable.
     pub(super) parts: Mutex<BTreeMap<NodeId, (MonotonicTime, Arc<Part>)>>,
 }
 
@@ -49,7 +49,7 @@ impl UsageCache {
         viewed
     }
 
-    /// Forgets the workloads whose parts are too old for any page.
+    /// Evicts the workloads whose parts are too old to appear on any page.
     pub(super) fn forget_unviewed(&self, now: MonotonicTime) {
         lock(&self.viewed).retain(|_, (at, _)| now.duration_since(*at) < SPAN);
     }

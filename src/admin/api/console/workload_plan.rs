@@ -1,4 +1,4 @@
-//! The handlers that say what the leader does next with a workload. Only the leader's planner has the timers that
+//! Handlers that explain what the leader will do next with a workload. Only the leader's planner has the timers that
 //! decide this, so every other node asks the leader.
 
 use std::time::Duration;
@@ -17,11 +17,11 @@ use postroad_host::output::{errors::Failure, format};
 
 use crate::api::{ApiResult, ApiState, request::ApiRequest, workload::find};
 
-/// A leader's planner takes a turn every second. One that has taken none for this long is stuck.
+/// The leader's planner runs every second. It is considered stuck if it has not run for this long.
 const PLANNER_STUCK_AFTER: Duration = Duration::from_secs(5);
 
 impl ApiState {
-    /// The page, from any node.
+    /// Returns the plan page. Works on any node.
     pub(super) async fn workload_plan_page(&self, call: &ApiRequest) -> ApiResult {
         let Ok(consensus) = self.consensus() else { return self.plan_by_control_nodes(call).await };
         if consensus.leader() == Some(self.context().me) {
@@ -33,12 +33,12 @@ impl ApiState {
             Some(answer) => return answer,
             None => no_leader(),
         };
-        // A mistyped name is the more useful answer, and needs no leader.
+        // An error about a mistyped name is more useful, and does not need a leader.
         find(&consensus.state(), &call.parameter)?;
         Err(failure)
     }
 
-    /// Asks one control node after another, since the first may be cut off from the leader.
+    /// Tries each control node in turn, because the first may be cut off from the leader.
     async fn plan_by_control_nodes(&self, call: &ApiRequest) -> ApiResult {
         if call.forwarded {
             return Err(self.not_control());
@@ -70,7 +70,7 @@ impl ApiState {
             || links.any(|(id, link)| id.leads_to_replica() && link.name.as_str() == name)
     }
 
-    /// The page of this node's own planner, if it leads.
+    /// Builds the page from this node's planner, if this node is the leader.
     pub(super) async fn workload_plan_of_leader(&self, call: &ApiRequest) -> ApiResult {
         let state = self.consensus()?.state();
         let (name, _) = find(&state, &call.parameter)?;
@@ -94,7 +94,7 @@ impl ApiState {
     }
 }
 
-/// The first of the `findings` is the one that decides.
+/// Builds the page. The first of the `findings` determines the decision.
 fn plan_page(
     workload: String,
     leader: String,

@@ -1,4 +1,4 @@
-//! What counts as a mere change of images, and what as access to a host.
+//! The rules for deploy keys: which changes only replace images, and what counts as access to the host.
 
 use std::path::{Component, Path};
 
@@ -14,14 +14,14 @@ use postroad_cluster::{
 use postroad_core::collect::Collect as _;
 use serde_json::{Value, json};
 
-/// Directories below these hold the data of applications, and nothing that a host runs by itself.
+/// Subdirectories of these hold application data, and nothing that the host runs automatically.
 const DATA_TREES: [&str; 4] = ["/data", "/media", "/mnt", "/srv"];
 
-/// Files of the host that any container may read.
+/// Host files that any container may read.
 const PUBLIC_FILES: [&str; 2] = ["/etc/localtime", "/etc/timezone"];
 
-/// Whether this is a tag or digest of one of the workload's images. With any other name a key could run, and so read,
-/// the private image of another workload.
+/// Whether this is a tag or digest of one of the workload's images. Any other name would let a key run, and therefore
+/// read, another workload's private image.
 pub(super) fn is_version_of_own(reference: &str, containers: &ContainerSpec) -> bool {
     PinnedImage::is_reference(reference) && containers.images.values().any(|own| own.has_repository_of(reference))
 }
@@ -40,7 +40,7 @@ pub(super) fn serves_deploy(task: &Task, name: &Name, containers: &ContainerSpec
             containers.mounts.iter().any(|mount| mount.is_relative() && mount.source == *path)
                 && digests.keys().all(|name| stays_below(name))
         }
-        // An image that the key deploys could write there too.
+        // An image that the key deploys could write there anyway.
         Task::Storage(StorageTask::Filling { workload, path } | StorageTask::Refill { workload, path, .. }) => {
             workload == name && containers.mounts.iter().any(|mount| mount.is_relative() && mount.source == *path)
         }
@@ -53,7 +53,7 @@ fn stays_below(path: &str) -> bool {
     Path::new(path).components().all(|part| matches!(part, Component::Normal(_) | Component::CurDir))
 }
 
-/// The fields in which two specifications differ, apart from the versions of their images.
+/// The fields that differ between two specs, ignoring image versions.
 pub(super) fn changes(present: &WorkloadSpec, wanted: &WorkloadSpec) -> Vec<String> {
     let mut wanted = wanted.clone();
     if let (Some(present), Some(wanted)) = (&present.containers, &mut wanted.containers) {
@@ -84,8 +84,8 @@ fn differing(one: &Value, other: &Value) -> Vec<String> {
     keys.into_iter().filter(|key| one[*key] != other[*key]).cloned().collect()
 }
 
-/// The name of a new image that claims the digest of another workload's image, but comes from elsewhere. Hosts know an
-/// image by its digest, so the key would run that workload's image, or put its own in that one's place.
+/// Finds a new image that claims the digest of another workload's image but has a different origin. Hosts identify
+/// images by digest, so the key could otherwise run that workload's image or replace it with its own.
 pub(super) fn borrowed_image<'a>(
     present: &WorkloadSpec,
     wanted: &'a WorkloadSpec,
@@ -108,7 +108,7 @@ pub(super) fn borrowed_image<'a>(
     new.find(is_borrowed).map(|image| image.reference.as_str())
 }
 
-/// For the audit: the images that only `wanted` has, after a colon.
+/// Lists the images that only `wanted` has, with a leading colon, for the audit log.
 pub(super) fn new_images(present: &WorkloadSpec, wanted: &WorkloadSpec) -> String {
     let images = |spec: &WorkloadSpec| {
         spec.containers.iter().flat_map(|containers| containers.images.values()).cloned().collect_set()
@@ -121,7 +121,7 @@ pub(super) fn new_images(present: &WorkloadSpec, wanted: &WorkloadSpec) -> Strin
     if named.is_empty() { String::new() } else { format!(": {}", some(named)) }
 }
 
-/// The access to the host that a workload's record shows. Its definition may give more.
+/// The host access that is visible in a workload's record. Its definition may grant more.
 pub(super) fn recorded_access(containers: &ContainerSpec) -> Option<String> {
     if containers.uses_host_network {
         return Some("it uses the host's network".to_owned());
@@ -138,7 +138,7 @@ fn is_own(mount: &Mount) -> bool {
         MountKind::Config | MountKind::Scratch => true,
         MountKind::Host => mount.is_read_only && PUBLIC_FILES.contains(&mount.source.as_str()),
         MountKind::Data if mount.origin != MountOrigin::Bind => true,
-        // The project's directory itself has the Compose file, which an operator may start again.
+        // The project directory itself contains the Compose file, which an operator may run again.
         MountKind::Data if mount.is_relative() => stays_below(&mount.name) && Path::new(&mount.name) != Path::new("."),
         MountKind::Data => DATA_TREES.iter().any(|tree| source.starts_with(tree) && source != Path::new(tree)),
     }

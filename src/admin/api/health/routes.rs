@@ -1,5 +1,5 @@
-//! The handlers of `/api/health/routes`: the servers that clients connect to. Every node answers from its own snapshot,
-//! also while no control node does.
+//! Handlers for `/api/health/routes`, which list the servers that clients should connect to. Every node responds from
+//! its own snapshot, so they work even while the control nodes are down.
 
 use postroad_api::{
     endpoint,
@@ -32,7 +32,7 @@ impl ApiState {
         Ok(self.mark_if_stale(endpoint::ROUTE_SHOW.answer(&ServedRoute { route: text.clone(), servers })))
     }
 
-    /// A node that has just joined knows no route yet, which is not the same as that there is none.
+    /// Fails on a node that has just joined and has no snapshot, because an empty list would wrongly suggest no routes.
     fn has_snapshot(&self) -> Result<(), Failure> {
         self.context().snapshot().map(drop).ok_or_else(|| {
             Failure::unreachable("this node has no list of servers yet")

@@ -1,4 +1,4 @@
-//! The handlers of `/api/health/servers`: servers as operators describe them.
+//! Handlers for `/api/health/servers`, which manage the definitions of health-checked servers.
 
 use postroad_api::{
     endpoint,
@@ -58,7 +58,7 @@ impl ApiState {
         Ok(endpoint::SERVER_REMOVE.answer(&server))
     }
 
-    /// Changes a server, and returns it as it is then.
+    /// Applies a change and returns the updated server.
     async fn change_server(&self, action: HealthAction, name: &Name) -> ApiResult {
         self.propose(Action::Capability(action.into())).await?;
         let (state, warnings) = self.state().await?;

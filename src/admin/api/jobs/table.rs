@@ -1,4 +1,4 @@
-//! The jobs that run on this host, and their results until a command has had time to fetch them.
+//! Tracks the jobs running on this host, and keeps their results long enough for commands to fetch them.
 
 use std::{
     collections::BTreeMap,
@@ -15,18 +15,18 @@ use tokio::{
     time::{sleep, timeout},
 };
 
-/// The most jobs that run at once on a host. Each is a request to its engine, or a command in a replica.
+/// The maximum number of concurrent jobs on a host. Each is an engine request or a command in a replica.
 const RUNNING_MAX: usize = 16;
 
-/// The most results that a host keeps. The oldest makes room, since its command has most likely fetched it.
+/// The maximum number of results kept. The oldest is evicted first, because it has most likely been fetched.
 const RESULTS_MAX: usize = 64;
 
-/// How long a result is kept. A command asks several times a second, unless it cannot reach the host.
+/// How long a result is kept. A command polls several times per second unless it cannot reach the host.
 const RESULT_LIFETIME: Duration = Duration::from_mins(1);
 
 type Outcome = Result<Value, Failure>;
 
-/// Nothing is done until it is polled.
+/// A job's work, which does not start until the future is polled.
 pub(super) type Work = Pin<Box<dyn Future<Output = Outcome> + Send>>;
 
 #[derive(Default)]
@@ -34,13 +34,13 @@ pub(crate) struct Jobs(Arc<Mutex<Table>>);
 
 #[derive(Default)]
 struct Table {
-    /// By their ids, each with the number of jobs that began before it.
+    /// The jobs by ID, each with its sequence number.
     jobs: BTreeMap<String, (u64, Arc<SetOnce<Outcome>>)>,
     begun: u64,
 }
 
 impl Jobs {
-    /// Begins a job, unless this id has one already.
+    /// Starts a job. Does nothing if a job with this ID exists.
     pub(super) fn begin(&self, id: &str, limit: Duration, work: Work) -> Result<(), Failure> {
         let mut table = lock(&self.0);
         if table.jobs.contains_key(id) {
@@ -77,7 +77,7 @@ impl Jobs {
         Ok(())
     }
 
-    /// The result of a job, or nothing if the job still runs after the wait.
+    /// Waits up to `wait` for a job's result. Returns `None` if the job is still running.
     pub(super) async fn result(&self, id: &str, wait: Duration) -> Result<Option<Value>, Failure> {
         let known = lock(&self.0).jobs.get(id).map(|(_, outcome)| Arc::clone(outcome));
         let outcome = known.ok_or_else(|| {

@@ -13,11 +13,11 @@ use postroad_core::time::WallTime;
 
 use crate::api::ApiState;
 
-/// Nodes that are named one by one; more have a common cause.
+/// How many nodes are listed individually. More than this suggests a common cause.
 const NAMED_MAX: usize = 10;
 
 impl ApiState {
-    /// A warning for each end of these links that applies no changes. `state` is the one before the change.
+    /// Returns a warning for each end of these links that is not applying changes. `state` is from before the change.
     pub(super) async fn nodes_behind(&self, state: &ClusterState, links: &[&LinkSpec]) -> Vec<String> {
         let ends = links.iter().flat_map(|link| link.consumers.keys().chain([&link.target]));
         let ends: BTreeSet<NodeId> = ends.copied().collect();
@@ -43,13 +43,13 @@ fn warning(state: &ClusterState, node: &NodeSummary, now: WallTime) -> Option<St
             state.level.releases()
         ));
     }
-    // A leader that was just elected has heard nobody yet, which says nothing of the node.
+    // A newly elected leader has not heard from any node yet, which does not mean that the node is down.
     if silence? > REPORT_STALE {
         return Some(format!(
             "node {name} does not report to the control nodes: the change takes effect there once it is back"
         ));
     }
-    // The audit tells since when there has been a newer version, so nobody has to have watched the node.
+    // The audit log shows how long a newer version has existed, so there is no need to track the node over time.
     let held = node.snapshot.filter(|held| *held < state.version.0)?;
     let outdated = state.audit.iter().find(|line| line.version.0 > held).map_or(state.time, |line| line.at);
     (now.before(silence?).since(outdated) >= SNAPSHOT_LAG_MAX).then(|| {

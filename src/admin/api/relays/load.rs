@@ -1,4 +1,4 @@
-//! The load test of one relay: the chosen nodes send through it at the same time (RP-70).
+//! Load-tests a relay by having the selected nodes send traffic through it concurrently (RP-70).
 
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -51,7 +51,7 @@ impl ApiState {
         })
     }
 
-    /// Any node may send itself, but only a control node may have others send.
+    /// Resolves the senders. Any node may run the test itself, but only a control node may run it on other nodes.
     async fn senders(&self, names: BTreeSet<String>) -> Result<Vec<(NodeId, String)>, Failure> {
         let mut nodes = Vec::new();
         for name in names {

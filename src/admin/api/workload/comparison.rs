@@ -1,5 +1,5 @@
-//! Compares two definitions by service and key. Only a control node can open the stored one, and no value leaves here:
-//! a list counts as one value, since its items are values too.
+//! Compares two container definitions by service and key. Only a control node can decrypt the stored definition, and
+//! the result never contains values. A list is compared as a single value, because its items are values too.
 
 use std::{collections::BTreeSet, io::Read as _};
 
@@ -11,14 +11,14 @@ use postroad_api::types::{
 use postroad_core::collect::Collect;
 use serde_json::{Map, Value};
 
-/// The most that a definition has before its compression. No host runs a larger one.
+/// The maximum uncompressed size of a definition. No host runs a larger one.
 const PLAIN_BYTES_MAX: u64 = 1 << 20;
 
 pub(super) fn compare(stored: &[u8], wanted: &[u8]) -> Comparison {
     let mut comparison = Comparison { is_same: stored == wanted, ..Comparison::default() };
     let Some(mut old) = project(stored) else { return comparison };
     comparison.origin = old.remove("origin").and_then(|origin| serde_json::from_value(origin).ok()).unwrap_or_default();
-    // The command reads these from the files anew.
+    // The command reads these from the files again.
     comparison.origin.container_names = None;
     comparison.origin.hashes.clear();
     comparison.services = old.get("services").map(read_traits);
@@ -40,7 +40,7 @@ fn project(definition: &[u8]) -> Option<Map<String, Value>> {
     }
 }
 
-/// The settings of each service, with the files that it gets. The rest of the project is under the empty name.
+/// The settings and files of each service. The rest of the project is stored under the empty name.
 fn by_service(mut project: Map<String, Value>) -> Map<String, Value> {
     let Some(Value::Object(mut services)) = project.remove("services") else { return Map::new() };
     let files = project.remove("files").unwrap_or_default();
@@ -72,7 +72,7 @@ fn differences(old: Map<String, Value>, new: Map<String, Value>) -> Vec<Differen
             continue;
         }
         for (key, old, new) in differing(old, new) {
-            // A definition has the networks of a project in three parts.
+            // A definition stores a project's networks under three keys.
             let key = if service.is_empty() && key.contains("network") { "networks" } else { key.as_str() };
             let inner = differing(old, new);
             if inner.is_empty() {
@@ -86,7 +86,7 @@ fn differences(old: Map<String, Value>, new: Map<String, Value>) -> Vec<Differen
     found.into_iter().collect()
 }
 
-/// The members in which two objects differ. Any other value has none.
+/// The members that differ between two objects. Other JSON values have no members.
 fn differing<'a>(old: &'a Value, new: &'a Value) -> Vec<(&'a String, &'a Value, &'a Value)> {
     let keys = [old, new].into_iter().filter_map(Value::as_object).flat_map(Map::keys).collect_set();
     keys.into_iter().map(|key| (key, &old[key], &new[key])).filter(|(_, old, new)| old != new).collect()

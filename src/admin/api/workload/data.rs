@@ -1,4 +1,4 @@
-//! The handler of what people order for a workload's data: a promotion, a discard, or the end of a move.
+//! The handler for operations on a workload's data: promoting a standby, discarding data, and canceling a move.
 
 use postroad_api::{endpoint, types::WorkloadDataOrder};
 use postroad_cluster::{
@@ -46,7 +46,8 @@ impl ApiState {
         self.change_workload(WorkloadAction::Data { name: name.clone(), order }, name).await
     }
 
-    /// Refuses by what the hosts report. A new leader has no reports yet, and would take the owner for silent.
+    /// Validates the operation against the hosts' reports. Waits for the reports first, because a new leader has none
+    /// and would consider the owner unreachable.
     async fn check_data_order(
         &self,
         state: &ClusterState,
@@ -74,7 +75,7 @@ impl ApiState {
     }
 }
 
-/// Refuses a promotion that would start the workload with a root empty, for a client that has not said so.
+/// Rejects a promotion that would start the workload with an empty data root, unless the client explicitly allowed it.
 fn check_copy_is_complete(state: &ClusterState, name: &Name, node: NodeId, report: &DataReport) -> Result<(), Refusal> {
     let Some(record) = state.workloads.workloads.get(name) else { return Ok(()) };
     let Some(ownership) = &record.ownership else { return Ok(()) };

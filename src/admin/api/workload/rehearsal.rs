@@ -1,5 +1,5 @@
-//! Tries the change of a workload on a copy of the cluster's state. Nothing is proposed, and the rules that judge the
-//! change are those that would judge its log entry.
+//! Dry-runs a workload change on a copy of the cluster state. Nothing is proposed, but the change is validated by the
+//! same code that would apply its log entry.
 
 use postroad_actors::workload::status::RolloutStatus;
 use postroad_api::{endpoint, types::Workload};
@@ -15,7 +15,7 @@ use super::{described, find, named, stored};
 use crate::api::{ApiResult, ApiState, request::ApiRequest};
 
 impl ApiState {
-    /// Answers with the workload as it would be. It has no status, since no node has acted on the change.
+    /// Returns the workload as it would be after the change. It has no status, because no node has acted on the change.
     pub(super) async fn workload_rehearse(&self, call: &ApiRequest) -> ApiResult {
         let wanted = call.read(endpoint::WORKLOAD_REHEARSE)?;
         if wanted.definition_base64.is_some() {

@@ -1,7 +1,7 @@
-//! Who reaches which server, as a picture: a row for each server, a column for each prober, and a shape for each finding.
+//! The reachability matrix as SVG: one row per server, one column per prober, and a shape for each probe result.
 //!
-//! In a large fleet a server has a sample of probers, which differ from row to row. There the probers of a zone stand
-//! side by side in one column, and servers that are healthy become short strips, so that what is wrong has room.
+//! In a large cluster, each server is probed by a different sample of probers. The probers of a zone then share one
+//! column, and healthy servers shrink to short strips to leave space for the problems.
 
 use std::fmt::Write as _;
 
@@ -11,30 +11,30 @@ use postroad_actors::health::status::ServerState;
 use super::topology::text;
 use crate::model::health::matrix::{Cell, CellKind, Column, Matrix, Row, Zone};
 
-/// Up to so many servers and probers, each has a row or column with its name.
+/// Up to this many servers and probers, each gets its own labeled row or column.
 const NAMED_MAX: usize = 40;
 
-/// The servers of one picture, each with a dozen cells: a browser draws that once a second. Those that are healthy are
-/// left out first.
+/// The maximum number of servers drawn. Each has about a dozen cells, and the browser redraws them every second.
+/// Healthy servers are dropped first.
 const DRAWN_MAX: usize = 400;
 
-/// The side of a cell: with few servers, and with dozens.
+/// The cell size with a few servers (`LARGE`) and with dozens (`MEDIUM`).
 const LARGE: f64 = 26.0;
 const MEDIUM: f64 = 19.0;
 
-/// A cell of a strip.
+/// The size of a cell in a strip.
 const STRIP_WIDTH: f64 = 6.0;
 const STRIP_HEIGHT: f64 = 9.0;
 
-/// The width of a letter, about; names are cut to fit.
+/// The approximate width of a character. Names are truncated to fit.
 const LETTER: f64 = 6.7;
 const NAME_LETTERS: usize = 20;
 const ZONE_GAP: f64 = 9.0;
 const ZONE_HEIGHT: f64 = 30.0;
-/// The word for a server's state, right of its row.
+/// The width of the state label to the right of each row.
 const STATE_WIDTH: f64 = 84.0;
 
-/// Where everything is.
+/// The positions of the chart's elements.
 struct Layout<'a> {
     matrix: &'a Matrix<'a>,
     /// The left edge of each zone.
@@ -46,18 +46,18 @@ struct Layout<'a> {
     is_large: bool,
 }
 
-/// Whether servers that are healthy are strips.
+/// Whether the cluster is large enough to draw healthy servers as strips.
 fn is_large(matrix: &Matrix<'_>) -> bool {
     matrix.columns.len().max(matrix.rows.len()) > NAMED_MAX
 }
 
-/// The servers that have a row in the picture.
+/// The servers that get a full row.
 fn drawn<'a>(matrix: &'a Matrix<'a>) -> impl Iterator<Item = &'a Row<'a>> {
     let is_large = is_large(matrix);
     matrix.rows.iter().filter(move |row| !is_large || row.needs_attention()).take(DRAWN_MAX)
 }
 
-/// The servers of a large fleet that are healthy, each with its findings as a strip.
+/// The healthy servers of a large cluster, each with its probe results drawn as a strip.
 pub fn strips<'a>(matrix: &'a Matrix<'a>) -> Vec<(&'a Row<'a>, Markup)> {
     if !is_large(matrix) {
         return Vec::new();
@@ -67,7 +67,7 @@ pub fn strips<'a>(matrix: &'a Matrix<'a>) -> Vec<(&'a Row<'a>, Markup)> {
     healthy.take(DRAWN_MAX).map(|row| (row, strip(matrix, row, &slots))).collect()
 }
 
-/// The picture.
+/// Draws the matrix.
 pub fn draw(matrix: &Matrix<'_>) -> Markup {
     let layout = Layout::new(matrix);
     let mut body = String::new();
@@ -99,12 +99,12 @@ fn strip(matrix: &Matrix<'_>, row: &Row<'_>, slots: &[usize]) -> Markup {
         for (slot, cell) in cells(row, zone, true) {
             let x = left + slot as f64 * STRIP_WIDTH;
             let _ = write!(body, "<g class=\"{}\">", class(matrix, cell));
-            // Thousands of titles that say that all is well would only slow the page down.
+            // Skip tooltips on successful probes. Thousands of them would only slow the page down.
             if cell.kind != CellKind::Reached {
                 title(&mut body, matrix, row, cell);
             }
             let (top, height) = match cell.kind {
-                // Half as high, so that they differ without colours too.
+                // Use half the height, so that these cells are distinguishable without color.
                 CellKind::Unsure | CellKind::Lossy => (STRIP_HEIGHT / 2.0, STRIP_HEIGHT / 2.0),
                 _ => (0.0, STRIP_HEIGHT),
             };
@@ -119,7 +119,7 @@ fn strip(matrix: &Matrix<'_>, row: &Row<'_>, slots: &[usize]) -> Markup {
     ))
 }
 
-/// One cell alone, for the legend.
+/// Draws a single cell for the legend.
 pub fn sample(kind: CellKind) -> Markup {
     let mut body = String::new();
     shape(&mut body, kind, 0.0, 0.0, 16.0);
@@ -129,7 +129,7 @@ pub fn sample(kind: CellKind) -> Markup {
     ))
 }
 
-/// The cells of a zone with their places in it. In a large fleet they stand side by side, whoever the probers are.
+/// A zone's cells and their positions in it. In a large cluster, they are packed together regardless of the prober.
 fn cells<'a>(row: &'a Row<'a>, zone: &Zone<'_>, is_large: bool) -> Vec<(usize, &'a Cell<'a>)> {
     let of_zone = row.cells.iter().filter(|cell| zone.columns.contains(&cell.column));
     if is_large {
@@ -139,7 +139,7 @@ fn cells<'a>(row: &'a Row<'a>, zone: &Zone<'_>, is_large: bool) -> Vec<(usize, &
     }
 }
 
-/// The places that a zone needs.
+/// The number of cell positions that a zone needs.
 fn slots(matrix: &Matrix<'_>, zone: &Zone<'_>, is_large: bool) -> usize {
     if is_large {
         matrix.rows.iter().map(|row| cells(row, zone, true).len()).max().unwrap_or(0)
@@ -165,7 +165,7 @@ fn class(matrix: &Matrix<'_>, cell: &Cell<'_>) -> String {
     format!("{}{}", kind_class(cell.kind), if is_doubted { " of-doubted" } else { "" })
 }
 
-/// The class of a row, and the word beside it.
+/// The CSS class and state label of a row.
 fn state(row: &Row<'_>) -> (&'static str, &'static str) {
     match row.server.state {
         ServerState::Ok if row.server.no_data => ("warn", "no data"),
@@ -176,7 +176,7 @@ fn state(row: &Row<'_>) -> (&'static str, &'static str) {
     }
 }
 
-/// A name that fits; the whole one is in the title.
+/// Truncates and escapes a name. The tooltip has the full name.
 fn cut(name: &str, letters: usize) -> String {
     if name.chars().count() <= letters {
         return text(name);
@@ -199,27 +199,27 @@ impl<'a> Layout<'a> {
         let mut x = left;
         for zone in &matrix.zones {
             zones.push(x);
-            // A narrow zone is as wide as its name.
+            // A zone is at least as wide as its name.
             let name = zone.name.unwrap_or_default().chars().count().min(NAME_LETTERS) as f64 * LETTER + 14.0;
             x += (slots(matrix, zone, is_large) as f64 * side).max(name) + ZONE_GAP;
         }
         Self { matrix, zones, left, top: ZONE_HEIGHT + names, right: x, side, is_large }
     }
 
-    /// The name of a zone over its columns, and what is wrong with it.
+    /// Draws a zone's name above its columns, and marks any problem with the zone.
     fn zone(&self, body: &mut String, zone: &Zone<'_>, left: f64) {
         let name = zone.name.unwrap_or("no zone");
         let is_doubted = self.matrix.columns[zone.columns.clone()].iter().any(|column| column.doubt.is_some());
         let (class, sign, title) = match zone.describe() {
             Some(fault) => (" bad", "▲ ", fault),
-            // In a large fleet probers have no names of their own here.
+            // In a large cluster, probers have no labels, so mark the zone instead.
             None if self.is_large && is_doubted => {
                 (" warn", "▲ ", format!("{name} has probers whose votes are ignored"))
             }
             None => ("", "", format!("probers in {name}")),
         };
         let width = slots(self.matrix, zone, self.is_large) as f64 * self.side;
-        // Writing into a string does not fail.
+        // Writing to a String cannot fail.
         let _ = write!(
             body,
             "<g class=\"zone{class}\" role=\"img\" aria-label=\"{title}\"><title>{title}</title><text x=\"{:.1}\" \
@@ -232,7 +232,7 @@ impl<'a> Layout<'a> {
         );
     }
 
-    /// The name of a prober, upwards.
+    /// Draws a prober's name vertically.
     fn column(&self, body: &mut String, column: &Column<'_>, middle: f64) {
         let x = middle + 4.0;
         let y = self.top - 7.0;
@@ -270,7 +270,7 @@ impl<'a> Layout<'a> {
             cut(&server.name, NAME_LETTERS),
             self.right,
         );
-        // Only servers that need attention are described below.
+        // Only link servers that need attention, because the others are not described below the chart.
         let _ = if row.needs_attention() {
             write!(
                 body,
@@ -305,7 +305,7 @@ fn tile(body: &mut String, (x, y, width, height): (f64, f64, f64, f64), radius: 
     );
 }
 
-/// A finding as a square. Shapes differ, so that nobody needs colours to tell them apart.
+/// Draws a probe result as a tile. Each kind has its own shape, so that it is distinguishable without color.
 fn shape(body: &mut String, kind: CellKind, x: f64, y: f64, side: f64) {
     tile(body, (x + 1.2, y + 1.2, side - 2.4, side - 2.4), 3.0);
     let middle_x = x + side / 2.0;

@@ -1,5 +1,5 @@
-//! When something was wrong, as ticks over a slider through the past: high and red where servers got no new connections,
-//! low and amber where probers did not reach them.
+//! Draws past incidents as ticks above the health history slider. Tall red ticks mark times when servers received no
+//! new connections, and short amber ticks mark times when probers could not reach them.
 
 use std::fmt::Write as _;
 
@@ -13,14 +13,14 @@ use crate::model::{health::Mesh, query::Query};
 const WIDTH: f64 = 1_000.0;
 const HEIGHT: f64 = 22.0;
 
-/// The lowest tick of a hidden server, and the height of a broken pair.
+/// The minimum tick height for a hidden server. `MISSED_HEIGHT` is the height for failed probes.
 const HIDDEN_MIN: f64 = 12.0;
 const MISSED_HEIGHT: f64 = 7.0;
 
-/// The narrowest tick: half a minute of two hours would be hard to hit.
+/// The minimum tick width. Half a minute out of two hours would be hard to click.
 const TICK_MIN: f64 = 5.0;
 
-/// The ticks. Each is a link to its first moment.
+/// Draws the ticks. Each links to the start of its incident.
 pub fn draw(mesh: &Mesh, selected: Option<WallTime>) -> Markup {
     let Some(first) = mesh.past.first().map(|moment| moment.at) else { return html! {} };
     let whole = mesh.now.since(first).as_millis().max(1) as f64;
@@ -43,7 +43,7 @@ pub fn draw(mesh: &Mesh, selected: Option<WallTime>) -> Markup {
             duration(stretch.to.since(stretch.from)),
             stretch.describe()
         );
-        // Writing into a string does not fail.
+        // Writing to a String cannot fail.
         let _ = write!(
             body,
             "<a href=\"{}\" class=\"{class}\" aria-label=\"{title}\"><title>{title}</title><rect x=\"{:.1}\" y=\"{:.1}\" \

@@ -1,5 +1,5 @@
-//! A trace as a picture: a lane for each actor under its node, time from left to right. Waiting is thin, handling is
-//! thick, and long gaps without any event are skipped.
+//! Draws a trace as an SVG timeline, with one lane per actor, grouped by node. Waiting is a thin line, handling is a
+//! thick bar, and long idle gaps are collapsed.
 
 use std::fmt::Write as _;
 
@@ -14,21 +14,21 @@ use crate::model::{
 };
 
 const WIDTH: f64 = 1_080.0;
-/// Where lanes begin: their names are left of it.
+/// The left edge of the lanes. Their labels are to the left of it.
 const LEFT: f64 = 196.0;
 const RIGHT: f64 = WIDTH - 14.0;
 const LANE_HEIGHT: f64 = 22.0;
 const NODE_HEIGHT: f64 = 24.0;
-/// The width of a skipped gap.
+/// The width of a collapsed gap.
 const GAP_WIDTH: f64 = 44.0;
 /// The minimum width of a stretch with events.
 const STRETCH_MIN: f64 = 26.0;
-/// The maximum number of stretches in one picture; shorter gaps are drawn to scale.
+/// The maximum number of stretches. Shorter gaps are drawn to scale.
 const STRETCHES_MAX: usize = 9;
-/// The maximum number of lanes in one picture; the table has the rest.
+/// The maximum number of lanes. The remaining steps are only shown in the table.
 const LANES_MAX: usize = 80;
 
-/// A stretch of time with events: from, to, and where both are in the picture.
+/// A period that contains events, and its horizontal extent in the chart.
 struct Stretch {
     from: u64,
     to: u64,
@@ -36,7 +36,7 @@ struct Stretch {
     right: f64,
 }
 
-/// Maps times to positions in the picture.
+/// Maps times to x coordinates.
 struct Scale(Vec<Stretch>);
 
 impl Scale {
@@ -48,7 +48,7 @@ impl Scale {
         let mut spans: Vec<(u64, u64)> = steps.iter().map(duration).collect();
         spans.stable_sort();
         let last = spans.iter().map(|(_, to)| *to).max().unwrap_or(0);
-        // A gap is skipped if it is long compared with the whole; the more gaps there are, the longer it must be.
+        // Collapse gaps that are long relative to the trace. Raise the threshold until few enough stretches remain.
         let mut min = last / 16;
         let mut stretches = merged(&spans, min);
         while stretches.len() > STRETCHES_MAX {
@@ -78,7 +78,7 @@ impl Scale {
     }
 }
 
-/// Stretches in order; those at most `least` apart are joined.
+/// Merges sorted spans that are at most `min` apart.
 fn merged(spans: &[(u64, u64)], min: u64) -> Vec<(u64, u64)> {
     let mut stretches: Vec<(u64, u64)> = Vec::new();
     for (from, to) in spans {
@@ -90,7 +90,7 @@ fn merged(spans: &[(u64, u64)], min: u64) -> Vec<(u64, u64)> {
     stretches
 }
 
-/// One line of the picture.
+/// One row of the timeline.
 struct Lane<'a> {
     node: &'a str,
     place: &'a str,
@@ -107,7 +107,7 @@ struct Drawing<'a> {
     height: f64,
 }
 
-/// The picture.
+/// Draws the timeline.
 pub fn draw(page: &Trace) -> Markup {
     let scale = Scale::of(&page.steps);
     let mut drawing = Drawing {
@@ -134,7 +134,7 @@ pub fn draw(page: &Trace) -> Markup {
 }
 
 impl<'a> Drawing<'a> {
-    /// Lanes in the order in which they are first reached, under their nodes.
+    /// Lays out the lanes under their nodes, in the order in which the trace first reaches them.
     fn lay_out(&mut self) {
         let page = self.page;
         for node in &page.nodes {
@@ -169,7 +169,7 @@ impl<'a> Drawing<'a> {
         self.height += NODE_HEIGHT;
     }
 
-    /// A node that does not answer may have done something at any time.
+    /// Draws a full-width bar for each unresponsive node, because it may have had steps at any time.
     fn silent(&mut self) {
         for silent in self.page.silent.iter().take(12) {
             let y = self.height + 5.0;
@@ -185,7 +185,7 @@ impl<'a> Drawing<'a> {
         }
     }
 
-    /// The begin of each stretch, and the length of the gap before it.
+    /// Draws the start time of each stretch and the length of the gap before it.
     fn axis(&mut self) {
         let mut before: Option<&Stretch> = None;
         for stretch in &self.scale.0 {
@@ -261,7 +261,7 @@ impl<'a> Drawing<'a> {
         self.label(at, right, y);
     }
 
-    /// The message's kind beside its bar, if the next one on the lane leaves room.
+    /// Labels a bar with the message's kind, if there is enough space before the next bar in the lane.
     fn label(&mut self, at: usize, right: f64, y: f64) {
         let step = &self.page.steps[at];
         let words = cut(&step.kind, 26);
@@ -281,7 +281,7 @@ impl<'a> Drawing<'a> {
     }
 }
 
-/// A text of at most so many characters; of a longer one the end is more useful than the beginning.
+/// Truncates text to `max` characters. Keeps the end, which is more useful than the start.
 fn cut(text: &str, max: usize) -> String {
     let count = text.chars().count();
     if count <= max { text.to_owned() } else { ['…'].into_iter().chain(text.chars().skip(count - max + 1)).collect() }
@@ -324,13 +324,13 @@ mod tests {
         let places: Vec<f64> = steps.iter().map(|step| scale.x(step.after_us)).collect();
         assert!(places.windows(2).all(|pair| pair[0] < pair[1]), "{places:?}");
         assert!(places.iter().all(|x| (LEFT..=RIGHT).contains(x)), "{places:?}");
-        // However many gaps there are, everything stays inside.
+        // Everything stays within bounds, no matter how many gaps there are.
         let many: Vec<TraceSpan> =
             (0..200).map(|at| TraceSpan { after_us: at * at * 1_000_000, ..step("a", "x", 0, 1) }).collect();
         let scale = Scale::of(&many);
         assert!(scale.0.len() <= STRETCHES_MAX && scale.x(200 * 200 * 1_000_000) <= RIGHT + 0.1);
         assert!((Scale::of(&[]).x(5) - LEFT).abs() < f64::EPSILON);
-        // Nodes report any time.
+        // Nodes can report arbitrary times.
         let last =
             |at: u64| TraceSpan { after_us: u64::MAX - at * 1_000, took_us: Some(2_000), ..step("a", "x", 0, 1) };
         let scale = Scale::of(&(0..20).map(last).chain([step("a", "x", 0, 1)]).collect::<Vec<_>>());

@@ -1,5 +1,6 @@
-//! The topology as a picture: control nodes above, the other relays in the middle, nodes below; sessions are thin,
-//! circuits as wide as their flows. Positions depend on names alone, so that nothing moves.
+//! Draws the cluster topology as SVG, with control nodes at the top, other relays in the middle, and plain nodes at the
+//! bottom. Sessions are thin lines, and a circuit's width grows with its flows. Positions depend only on names, so that
+//! the layout stays stable between updates.
 
 use std::{collections::BTreeMap, fmt::Write as _};
 
@@ -15,20 +16,20 @@ const ROW_HEIGHT: f64 = 150.0;
 const BOX_WIDTH: f64 = 132.0;
 const BOX_HEIGHT: f64 = 50.0;
 
-/// The maximum number of boxes in one row; more go to the next.
+/// The maximum number of boxes per row.
 const ROW_MAX: usize = 7;
 
-/// Where the middle of each node's box is.
+/// The center of each node's box.
 type Places = BTreeMap<NodeId, (f64, f64)>;
 
-/// A text, escaped for SVG.
+/// Escapes text for SVG.
 pub(super) fn text(text: &str) -> String {
     text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;").replace('"', "&quot;")
 }
 
 struct Drawing {
     places: Places,
-    /// What is drawn below and above the lines.
+    /// The layers of the chart, from back to front.
     ground: String,
     lines: String,
     words: String,
@@ -36,7 +37,7 @@ struct Drawing {
     height: f64,
 }
 
-/// The picture.
+/// Draws the topology.
 pub fn draw(topology: &Topology) -> Markup {
     let mut drawing = Drawing {
         places: Places::new(),
@@ -62,7 +63,7 @@ pub fn draw(topology: &Topology) -> Markup {
     ))
 }
 
-/// The centers of so many boxes side by side.
+/// The x coordinates of `count` evenly spaced boxes.
 fn spread(count: usize) -> impl Iterator<Item = f64> {
     (0..count).map(move |at| WIDTH * (at as f64 + 0.5) / count as f64)
 }
@@ -85,7 +86,7 @@ impl Drawing {
             for ((domain, relay), x) in part.iter().zip(spread(part.len())) {
                 let left = x - BOX_WIDTH / 2.0 - 9.0;
                 let top = y - BOX_HEIGHT / 2.0 - 9.0;
-                // Relays of one domain share its frame.
+                // Relays in the same failure domain share a frame.
                 if let Some((from, name)) = last
                     && name == domain.name
                     && !name.is_empty()
@@ -128,7 +129,7 @@ impl Drawing {
         let load = relay.forwards.map_or_else(String::new, |bytes| format!(" · {}/s", format::bytes(bytes)));
         let said = match (relay.flows, relay.state) {
             (1.., RelayState::Ready) => format!("{} flows{load}", format::count(relay.flows)),
-            // A problem is more important than its load.
+            // A problem matters more than the load, so show the state instead.
             (1.., _) => format!("{word} · {} flows", format::count(relay.flows)),
             (0, _) => format!("{word}{load}"),
         };

@@ -1,4 +1,5 @@
-//! The last hour of a workload as five small charts. The pictures stretch with the page, so their texts are HTML.
+//! Draws the last hour of a workload's usage as up to five small charts. The SVGs stretch with the page, so their
+//! labels are HTML.
 
 use std::{fmt::Write as _, time::Duration};
 
@@ -9,13 +10,13 @@ use postroad_host::output::format::{bytes, count, duration, time_of_day};
 
 use crate::model::usage::{INTERVAL, LATENCY_BEYOND_MS, POINTS, Point, SPAN, Usage};
 
-/// The height of a picture in its own units. Each point is one unit wide.
+/// The height of a chart in SVG units. Each point is one unit wide.
 const HEIGHT: u32 = 100;
 
-/// The newest deploys that are marked. More marks would hide the lines.
+/// How many recent deploys are marked. More marks would hide the lines.
 const DEPLOYS_MAX: usize = 12;
 
-/// The nodes that a sentence names.
+/// How many nodes a note lists by name.
 const NAMED_MAX: usize = 8;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -38,7 +39,7 @@ impl Metric {
         }
     }
 
-    /// What is measured, and of which placements.
+    /// Describes what is measured, and for which placements.
     fn caption(self, on: Option<&str>) -> String {
         match (self, on) {
             (Self::Requests, None) => "over HTTP".to_owned(),
@@ -78,11 +79,11 @@ impl Metric {
         }
     }
 
-    /// The top of the scale: a round value, and not so low that an idle workload looks busy.
+    /// The top of the y axis. It is a round value, with a minimum so that an idle workload does not look busy.
     fn top(self, highest: f64) -> f64 {
         match self {
             Self::Requests | Self::Errors => round_up(highest.max(0.2)),
-            // A latency is a bound of the histogram, which is round.
+            // Latencies are histogram bounds, which are already round.
             Self::Latency => highest.max(10.0),
             Self::Cpu => round_up(highest.max(10.0)),
             Self::Memory => highest.log2().ceil().max(20.0).exp2(),
@@ -90,7 +91,7 @@ impl Metric {
     }
 }
 
-/// A number with one decimal where that matters.
+/// Formats a number, with one decimal if it is below 10.
 fn number(value: f64) -> String {
     if value >= 9.95 {
         return count(value.round() as u64);
@@ -98,14 +99,14 @@ fn number(value: f64) -> String {
     format!("{value:.1}").trim_end_matches(".0").to_owned()
 }
 
-/// The next of 1, 2, 5, 10, 20 and so on.
+/// Rounds up to the next of 1, 2, 5, 10, 20 and so on.
 fn round_up(value: f64) -> f64 {
     let power = 10_f64.powf(value.log10().floor());
     let factor = [1.0, 2.0, 5.0].into_iter().find(|factor: &f64| *factor * power >= value);
     factor.unwrap_or(10.0) * power
 }
 
-/// The charts. A deploy is its time and its revision.
+/// Draws the charts. Each deploy is a time and a revision.
 pub(crate) fn charts(usage: &Usage, deploys: &[(WallTime, u32)]) -> Markup {
     let points = &usage.points[usage.points.len().saturating_sub(POINTS)..];
     let start = points.first().map_or(usage.now, |point| point.at);
@@ -116,7 +117,7 @@ pub(crate) fn charts(usage: &Usage, deploys: &[(WallTime, u32)]) -> Markup {
     let mut listed = Vec::new();
     for &(at, revision) in deploys {
         let x = at.since(start).as_secs_f64() / INTERVAL.as_secs_f64();
-        // Writing into a string does not fail.
+        // Writing to a String cannot fail.
         let _ = write!(marks, "M{:.1},0V{HEIGHT}", x.min(POINTS as f64));
         listed.push(format!("revision {revision} at {}", time_of_day(at)));
     }
@@ -146,7 +147,7 @@ fn chart(metric: Metric, points: &[Point], on: Option<&str>, marks: &str) -> Mar
     let top = metric.top(highest.unwrap_or(0.0));
     let newest = points.last().copied().unwrap_or_default();
     let present = match metric.value(&newest) {
-        // It is the bound of a bucket, and must not read like a measurement.
+        // This is a bucket bound, so it must not look like an exact measurement.
         Some(value) if metric == Metric::Latency && (value as u64) < LATENCY_BEYOND_MS => {
             format!("≤ {}", metric.text(value))
         }
@@ -181,7 +182,7 @@ fn chart(metric: Metric, points: &[Point], on: Option<&str>, marks: &str) -> Mar
     }
 }
 
-/// The paths of a line of steps and of the area below it. Both are interrupted where a value is missing.
+/// The SVG paths for a step line and the area below it. Both have gaps where values are missing.
 fn outline(values: &[Option<f64>], top: f64) -> (String, String) {
     let y_of = |value: f64| HEIGHT - ((value / top).clamp(0.0, 1.0) * f64::from(HEIGHT)).round() as u32;
     let levels: Vec<Option<u32>> = values.iter().map(|value| value.map(y_of)).collect();
@@ -192,7 +193,7 @@ fn outline(values: &[Option<f64>], top: f64) -> (String, String) {
         if let Some(first) = stretch[0] {
             let mut steps = String::new();
             for step in stretch.chunk_by(|left, right| left == right) {
-                // Writing into a string does not fail.
+                // Writing to a String cannot fail.
                 let _ = write!(steps, "V{}h{}", step[0].unwrap_or(HEIGHT), step.len());
             }
             let _ = write!(line, "M{x},{first}{steps}");
@@ -203,7 +204,7 @@ fn outline(values: &[Option<f64>], top: f64) -> (String, String) {
     (line, area)
 }
 
-/// What the charts lack, and why.
+/// Explains which data is missing from the charts, and why.
 fn notes(usage: &Usage) -> Vec<String> {
     let mut notes = Vec::new();
     if !usage.has_http {

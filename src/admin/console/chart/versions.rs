@@ -1,5 +1,6 @@
-//! The last versions of the media table from left to right, and a line for each balancer that ends at the one it uses.
-//! Versions are equally far apart: they come hours after each other, and arrive in milliseconds.
+//! Draws recent versions of the media table from left to right, with a line for each balancer that ends at its current
+//! version. Versions are evenly spaced rather than to scale, because they are hours apart but propagate in
+//! milliseconds.
 
 use maud::{Markup, html};
 use postroad_actors::media::status::{AgentStatus, BalancerStatus, VersionStatus};
@@ -7,14 +8,14 @@ use postroad_host::output::format::relative_time;
 
 use crate::{console::grid::media::balancer_state, model::media::duration};
 
-/// The versions that fit side by side on a laptop.
+/// How many versions fit on a laptop screen.
 const VERSIONS_MAX: usize = 10;
 
 const COLUMN_WIDTH: usize = 96;
 const HEADING_HEIGHT: usize = 36;
 const ROW_HEIGHT: usize = 30;
 
-/// The width of a letter of a name, and that of the state after it.
+/// The width of one character of a name. `STATE_WIDTH` is the width of the state label after the name.
 const LETTER_WIDTH: usize = 8;
 const STATE_WIDTH: usize = 64;
 
@@ -22,7 +23,7 @@ const fn middle(column: usize) -> usize {
     column * COLUMN_WIDTH + COLUMN_WIDTH / 2
 }
 
-/// The picture. Names are at the right, beside the newest version, which is what a narrow screen shows.
+/// Draws the chart. Names are on the right, next to the newest version, because a narrow screen shows that side.
 pub fn draw(status: &AgentStatus) -> Markup {
     let versions: Vec<_> = status.versions.iter().take(VERSIONS_MAX).rev().collect();
     let longest = status.balancers.iter().map(|balancer| balancer.name.as_str().len()).max().unwrap_or(0);

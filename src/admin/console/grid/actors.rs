@@ -1,4 +1,4 @@
-//! The grids of a node's actors: the list, the tree, and one actor.
+//! The tables for a node's actors: the list, the supervision tree, and the details of one actor.
 
 use std::time::Duration;
 
@@ -17,7 +17,7 @@ use crate::model::{
     tree::{ActorCondition, Branch, Tree},
 };
 
-/// The effects of a message that the browser names before its list is opened.
+/// How many of a message's effects the browser shows before the list is expanded.
 const EFFECTS_NAMED: usize = 3;
 
 const fn describe_status(status: Status) -> (State, &'static str) {
@@ -48,7 +48,7 @@ const fn describe_condition(condition: ActorCondition) -> (State, &'static str) 
     }
 }
 
-/// The sender of a message: a link where it is an actor of the same node.
+/// The sender of a message, as a link if it is an actor on the same node.
 pub fn sender(name: &str) -> Cell {
     if name == "node" || name.starts_with("node/") {
         cell(name).to(Target::Actor(name.to_owned()))
@@ -104,7 +104,7 @@ pub fn actors(page: &Actors) -> Grid {
         .done()
 }
 
-/// The tree; a closed branch shows the worst condition below it. Its handles change `query`.
+/// The supervision tree. A collapsed branch shows the worst condition inside it. The toggles modify `query`.
 pub fn tree(page: &Tree, query: &Query, now: WallTime) -> Grid {
     let left_out = format!("{} more are not shown; search for them.", format::count(page.left_out as u64));
     Grid::new(format!("{}: {} actors", page.node, page.total))
@@ -165,7 +165,7 @@ fn state(lines: &Lines, title: String) -> Grid {
     grid
 }
 
-/// The whole page of one actor in text.
+/// The text version of one actor's page.
 pub fn actor(page: &Actor) -> Vec<Grid> {
     let view = &page.actor;
     let (status, word) = describe_status(view.status);
@@ -205,7 +205,7 @@ pub fn actor(page: &Actor) -> Vec<Grid> {
     [head, state(&page.state, title), messages(page)].into_iter().chain(history(page)).collect()
 }
 
-/// The last restarts of an actor, if it had any.
+/// An actor's recent restarts, if there were any.
 pub fn history(page: &Actor) -> Option<Grid> {
     let before = page.actor.history.last()?.state_before.as_ref();
     let before = before.map(|state| cell(format!("state before the last restart: {state}")).dim().narrow());
@@ -233,7 +233,7 @@ fn restarts<'a>(title: &str, newest_first: impl IntoIterator<Item = &'a RestartV
         .done()
 }
 
-/// The last messages of an actor, newest first.
+/// An actor's recent messages, newest first.
 pub fn messages(page: &Actor) -> Grid {
     let at = page.past.as_ref().map(|past| past.number);
     Grid::new("Messages")
@@ -268,7 +268,7 @@ pub fn messages(page: &Actor) -> Grid {
         .done()
 }
 
-/// The kind of a message, which the browser opens to the whole event.
+/// A message's kind, which expands to the full event in the browser.
 fn kind(message: &JournalEntryView) -> Cell {
     let fold = Fold {
         key: format!("event-{}", message.number),
@@ -292,7 +292,7 @@ fn effects(message: &JournalEntryView) -> Cell {
     text.and(summary.wide()).fold(Fold { key: format!("effects-{}", message.number), items, preformatted: None })
 }
 
-/// JSON on several lines; cut where it is very long.
+/// Pretty-prints JSON, truncating it if it is very long.
 fn pretty(value: &Value) -> String {
     const CHARS_MAX: usize = 4_000;
     let text = serde_json::to_string_pretty(value).unwrap_or_else(|_| short(value));

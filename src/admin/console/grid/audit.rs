@@ -1,4 +1,4 @@
-//! The grids of the cluster's audit and of a console's own actions.
+//! The tables for the cluster's audit log and for a console's own actions.
 
 use postroad_core::time::WallTime;
 use postroad_host::output::format::{count, relative_time};
@@ -6,7 +6,7 @@ use postroad_host::output::format::{count, relative_time};
 use super::{CellStyle, Grid, Layout, Target, cell};
 use crate::{api::types::Audit, console::actions::ConsoleAuditEntry};
 
-/// The newest `limit` entries of the cluster's audit.
+/// The newest `limit` entries of the cluster's audit log.
 pub fn cluster(audit: &Audit, limit: usize) -> Grid {
     Grid::new("Audit")
         .about("of the whole cluster")
@@ -20,7 +20,7 @@ pub fn cluster(audit: &Audit, limit: usize) -> Grid {
         .done()
 }
 
-/// The actions of the console of `node`.
+/// The actions performed through the console of `node`.
 pub fn console(node: &str, entries: &[ConsoleAuditEntry], now: WallTime) -> Grid {
     Grid::new("Actions")
         .about(format!("of the console of {node}, with their results"))

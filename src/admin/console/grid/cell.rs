@@ -1,4 +1,4 @@
-//! The content of a cell, a title or a line: parts of plain text, each with how it is shown. Nothing here is markup.
+//! The content of a cell, title or line: a list of plain-text parts, each with its own style. Nothing here is markup.
 
 use postroad_cluster::printable::plain_words;
 use postroad_core::trace::TraceId;
@@ -16,7 +16,7 @@ pub enum CellStyle {
 }
 
 impl CellStyle {
-    /// Its class in the style sheet.
+    /// The CSS class.
     pub const fn class(self) -> &'static str {
         match self {
             Self::Plain => "",
@@ -28,22 +28,22 @@ impl CellStyle {
     }
 }
 
-/// The severity of what a row is about. The browser draws a dot in the cell; text outputs colour the whole row.
+/// The state of a row's subject. The browser draws it as a dot in the cell, and text outputs color the entire row.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum State {
     Good,
     Busy,
     Leads,
-    /// It has not begun, has ended, or is not known.
+    /// Not started, finished, or unknown.
     Quiet,
-    /// Its node does not answer.
+    /// Its node is not responding.
     Silent,
     Warn,
     Bad,
 }
 
 impl State {
-    /// The class of its dot.
+    /// The CSS class of the dot.
     pub const fn class(self) -> &'static str {
         match self {
             Self::Good => "good",
@@ -56,7 +56,7 @@ impl State {
         }
     }
 
-    /// The colour of its row in text, where the usual state has none.
+    /// The row color in text outputs. Normal states are not colored.
     pub const fn style(self) -> CellStyle {
         match self {
             Self::Good | Self::Busy => CellStyle::Plain,
@@ -67,7 +67,7 @@ impl State {
         }
     }
 
-    /// A cell that names this state.
+    /// A cell with this state and the given label.
     pub fn named(self, name: impl Into<Cell>) -> Cell {
         Cell { state: Some(self), ..name.into() }
     }
@@ -78,9 +78,9 @@ impl State {
 pub enum Shown {
     #[default]
     Everywhere,
-    /// Only the browser, which has room for it.
+    /// Only the browser, which has more space.
     Wide,
-    /// Only the terminal console and commands. It is the short form of something wide.
+    /// Only the terminal console and commands. This is typically the short form of something wide.
     Narrow,
 }
 
@@ -89,17 +89,17 @@ pub enum Shown {
 pub enum Target {
     /// A node's actors.
     Node(String),
-    /// An actor of the node that is shown.
+    /// An actor on the current node.
     Actor(String),
-    /// The actor that is shown, after an event.
+    /// The current actor's state after an event.
     Event(u64),
-    /// An actor of a node after an event.
+    /// The state of any node's actor after an event.
     Turn {
         node: String,
         path: String,
         event: u64,
     },
-    /// The explanation of a relay.
+    /// The Explain page for a relay.
     Relay(String),
     Trace(TraceId),
     /// Any other page, by its path and query.
@@ -107,7 +107,7 @@ pub enum Target {
 }
 
 impl Target {
-    /// Its path and query, from a page with `query`. An empty path means that same page.
+    /// The target's path and query, relative to a page with `query`. An empty path means the same page.
     pub fn page(&self, query: &Query) -> (String, Query) {
         let of_node = |node| Query::default().with("node", node);
         match self {
@@ -124,7 +124,7 @@ impl Target {
     }
 }
 
-/// How the browser shows a part. Text outputs print the part's text in every case.
+/// How the browser renders a part. Text outputs always print the part's text.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub enum Form {
     #[default]
@@ -133,14 +133,13 @@ pub enum Form {
     Strong,
     Small,
     Tag,
-    /// A new line instead of the text.
+    /// A line break instead of the text.
     Break,
-    /// The number of messages that an actor has handled in each second of the last minute, as a picture instead of the
-    /// text.
+    /// A sparkline instead of the text. It shows how many messages an actor handled in each second of the last minute.
     Sparkline(Vec<u32>),
-    /// A share from 0 to 1, as a picture instead of the text.
+    /// A bar for a fraction from 0 to 1 instead of the text.
     Bar(f64),
-    /// The handle of a branch, and whether the branch is open. A leaf has none, but keeps its room.
+    /// A branch's expand toggle, and whether the branch is open. A leaf has `None`, which takes up the same space.
     Toggle(Option<bool>),
 }
 
@@ -159,16 +158,16 @@ pub enum Layout {
     #[default]
     OneLine,
     Wrap,
-    /// It is cut when it is long.
+    /// Long content is truncated.
     Path,
-    /// It is indented to this level of a tree.
+    /// Indented to this tree level.
     Branch(usize),
 }
 
-/// What the browser shows below a cell after a click on it.
+/// Collapsible content that the browser shows below a cell when the cell is clicked.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Fold {
-    /// It keeps the fold open while a live page changes.
+    /// A stable key that keeps the fold open across live updates.
     pub key: String,
     pub items: Vec<Cell>,
     pub preformatted: Option<String>,
@@ -183,7 +182,7 @@ pub struct Cell {
     pub fold: Option<Fold>,
 }
 
-/// A cell of a text, or an empty one of `None`. Its methods apply to all parts that it has so far.
+/// Creates a cell from text, or an empty cell from `None`. Builder methods apply to all parts added so far.
 pub fn cell(content: impl Into<Cell>) -> Cell {
     content.into()
 }
@@ -214,12 +213,12 @@ impl<T: Into<Self>> From<Option<T>> for Cell {
 
 #[expect(clippy::return_self_not_must_use, reason = "cells are only built in expressions")]
 impl Cell {
-    /// Items that stand below each other in the browser, and between commas in text.
+    /// A list of items, on separate lines in the browser and separated by commas in text.
     pub fn list(items: impl IntoIterator<Item = Self>) -> Self {
         items.into_iter().reduce(|all, item| all.and(cell(", ").form(&Form::Break)).and(item)).unwrap_or_default()
     }
 
-    /// The turns of the last minute. In text they are a line of blocks, five seconds a character.
+    /// A sparkline of the last minute's turns. Text outputs use block characters that each cover five seconds.
     pub fn sparkline(seconds: &[u32]) -> Self {
         const BLOCKS: [char; 8] = ['▁', '▂', '▃', '▄', '▅', '▆', '▇', '█'];
         let peaks: Vec<u32> = seconds.chunks(5).map(|part| part.iter().copied().max().unwrap_or(0)).collect();
@@ -230,7 +229,7 @@ impl Cell {
         cell(peaks.iter().map(block).collect::<String>()).form(&Form::Sparkline(seconds.to_vec()))
     }
 
-    /// Marks the one among many that leads or carries: by a star in text, and by `tag` in the browser.
+    /// Marks the leader or the active relay among several: with a star in text, and with `tag` in the browser.
     pub fn star(tag: &str) -> Self {
         cell(" *").narrow().and(cell(tag).form(&Form::Tag).style(CellStyle::Good).wide())
     }
@@ -288,13 +287,13 @@ impl Cell {
         Self { fold: fold.into(), ..self }
     }
 
-    /// The parts that text outputs show, without what would control a terminal.
+    /// The parts that text outputs show, with terminal control characters removed.
     pub fn spans(&self) -> impl Iterator<Item = (String, CellStyle)> {
         let narrow = self.parts.iter().filter(|part| part.shown != Shown::Wide && !part.text.is_empty());
         narrow.map(|part| (plain_words(&part.text), part.style))
     }
 
-    /// The same without styles.
+    /// The text of [`Self::spans`], without styles.
     pub fn text(&self) -> String {
         self.spans().map(|(text, _)| text).collect()
     }

@@ -1,4 +1,4 @@
-//! The grids of the control plane: its members, their terms, and the policy of each node.
+//! The tables for the control plane: its members, its Raft terms, and each node's policy.
 
 use std::time::Duration;
 
@@ -12,13 +12,13 @@ use crate::model::{
     control::{Group, MemberStatus, Voter},
 };
 
-/// A lease or a certificate with no more than this left is marked.
+/// Leases and certificates that expire within this time are highlighted.
 const NEAR_END: Duration = Duration::from_hours(1);
 
-/// Clocks that differ by more than this are marked, in milliseconds.
+/// Clock skew above this many milliseconds is highlighted.
 const SKEW_MS: u64 = 500;
 
-/// A member that is more entries behind than this is marked.
+/// Members that lag by more than this many log entries are highlighted.
 const LAG_ENTRIES: u64 = 100;
 
 fn node(name: &str) -> Cell {
@@ -45,7 +45,7 @@ fn answered(silent_ms: Option<u64>) -> Option<Cell> {
     })
 }
 
-/// For the overview: the leader, and how far the others are behind.
+/// The overview's summary: the leader, and how far the other members lag.
 pub fn summary(view: &ControlView, now: WallTime) -> Grid {
     let since = duration(now.since(view.leads_since));
     let cause = view.cause.as_ref().map_or_else(String::new, |cause| format!(", because {cause}"));
@@ -71,7 +71,7 @@ pub fn summary(view: &ControlView, now: WallTime) -> Grid {
         .done()
 }
 
-/// The whole page in text.
+/// The text version of the page.
 pub fn control(page: &Group) -> Vec<Grid> {
     let mut suspicions = Grid::new("Unreachable relays");
     for suspicion in &page.suspicions {

@@ -1,4 +1,4 @@
-//! The grid of the workloads with a standby: who has their data, how old the copy is, and what is under way.
+//! The table of workloads with replicated data: the owner, the standby, the age of the copy, and transfers in progress.
 
 use std::time::Duration;
 
@@ -9,7 +9,7 @@ use postroad_host::output::format::{bytes, duration, relative_time};
 use super::{Cell, CellStyle, Grid, cell, workload::linked_name};
 use crate::api::types::WorkloadPage;
 
-/// Nothing if no workload's data has an owner.
+/// Builds the table, or returns `None` if no workload's data has an owner.
 pub fn data(page: &WorkloadPage) -> Option<Grid> {
     let all = || page.workloads.iter().filter_map(|workload| Some((workload, workload.data.as_deref()?)));
     all().next()?;
@@ -34,7 +34,7 @@ pub fn data(page: &WorkloadPage) -> Option<Grid> {
     Some(grid)
 }
 
-/// For how long the last copy has paused the replica.
+/// How long the last copy paused the replica.
 pub(super) fn pause(data: &DataStatus) -> Option<String> {
     let ms = data.copy?.pause_ms;
     Some(if ms < 10_000 { format!("{ms} ms") } else { duration(Duration::from_millis(ms.into())) })

@@ -1,4 +1,4 @@
-//! The checks of `diagnose`, and what to do.
+//! The output of `diagnose`: a table of checks and a list of recommended steps.
 
 use super::{CellStyle, Grid, State, cell};
 use crate::{

@@ -1,4 +1,4 @@
-//! The grids of the page Explain: how each circuit rates every relay, and what it would do if a relay died.
+//! The tables for the Explain page: how each circuit ranks the relays, and what it would do if a relay failed.
 
 use postroad_cluster::relays::assignment::RelayRole;
 use postroad_host::output::format::{microseconds, nonzero, plural};
@@ -6,7 +6,7 @@ use postroad_host::output::format::{microseconds, nonzero, plural};
 use super::{Cell, CellStyle, Form, Grid, Layout, Mark, State, Target, cell};
 use crate::model::explain::{CircuitExplanation, Explanation, Outcome, RankedRelay};
 
-/// The whole page in text.
+/// The text version of the page.
 pub fn explain(page: &Explanation) -> Vec<Grid> {
     let head = Grid::default().lines(page.about.iter().chain(&page.relay).map(cell));
     let mut grids = if head.lines.is_empty() { Vec::new() } else { vec![head] };
@@ -19,7 +19,7 @@ pub fn explain(page: &Explanation) -> Vec<Grid> {
     grids
 }
 
-/// Each relay of a link, with its cost from both ends, its role, and why.
+/// Each relay of a link, with its round-trip time from both ends, its role, and the reason for that role.
 pub fn assignment(page: &Explanation) -> Grid {
     let cost = |node: &str, us: Option<u64>| format!("{node} {}", us.map_or_else(|| "-".to_owned(), microseconds));
     Grid::new("Relays of the link")
@@ -43,7 +43,7 @@ pub fn assignment(page: &Explanation) -> Grid {
         .done()
 }
 
-/// What the death of each relay would do. `chosen` is the relay that the page is about.
+/// The effect of each relay failing. `chosen` is the relay that the page is about.
 pub fn relay_loss(page: &Explanation, chosen: &str) -> Grid {
     Grid::new("If a relay failed now")
         .about("predicted by the failover code itself")
@@ -102,7 +102,7 @@ pub fn circuit(circuit: &CircuitExplanation) -> Grid {
         .done()
 }
 
-/// Which new flows the circuit takes, how it has moved, and which end moves it.
+/// Describes which new flows the circuit takes, how often it has moved, and which end decides its moves.
 fn note(circuit: &CircuitExplanation) -> Cell {
     let opens = (!circuit.opens.is_empty()).then(|| format!("New flows: {}.", circuit.describe_opening()));
     let last = circuit.move_reason.as_ref().map_or_else(String::new, |reason| format!(", last: {reason}"));

@@ -1,4 +1,4 @@
-//! The servers as grids: a row for each, with a letter for each prober in the place of a picture.
+//! The tables for the Health page. Each server is a row, with one character per prober in place of the SVG matrix.
 
 use postroad_actors::health::status::ServerState;
 use postroad_api::page::health::host_line;
@@ -11,7 +11,7 @@ use crate::model::health::{
     matrix::{self, CellKind, Matrix, Zone},
 };
 
-/// Changes of verdicts that are listed in text.
+/// How many verdict changes the text version lists.
 const EVENTS_SHOWN: usize = 20;
 
 const fn letter(kind: CellKind) -> char {
@@ -36,7 +36,7 @@ const fn style(row: &matrix::Row<'_>) -> CellStyle {
     }
 }
 
-/// What the probers of each zone have found of a server.
+/// The probe results for a server, grouped by zone.
 fn findings(row: &matrix::Row<'_>, zones: &[Zone<'_>]) -> String {
     let of_zone = |zone: &Zone<'_>| {
         let cells = row.cells.iter().filter(|cell| zone.columns.contains(&cell.column));
@@ -46,7 +46,7 @@ fn findings(row: &matrix::Row<'_>, zones: &[Zone<'_>]) -> String {
     zones.iter().filter_map(of_zone).collect::<Vec<_>>().join("  ")
 }
 
-/// The servers with their probers, what is wrong and why, and the last changes.
+/// The text version of the page: the servers and their probe results, current problems, and recent changes.
 pub fn health(page: &Mesh) -> Vec<Grid> {
     let matrix = Matrix::new(page);
     let legend: Vec<String> = CellKind::ALL.iter().map(|kind| format!("{} {}", letter(*kind), kind.as_str())).collect();
@@ -70,7 +70,7 @@ pub fn health(page: &Mesh) -> Vec<Grid> {
     [Some(servers), wrong(&matrix, page.now), Some(changes(page, EVENTS_SHOWN))].into_iter().flatten().collect()
 }
 
-/// The last `limit` changes of verdicts.
+/// The last `limit` verdict changes.
 pub fn changes(page: &Mesh, limit: usize) -> Grid {
     Grid::new("Changes")
         .about("newest first")
@@ -86,7 +86,7 @@ pub fn changes(page: &Mesh, limit: usize) -> Grid {
         .done()
 }
 
-/// What needs attention, with its cause and what would end it (MH-24).
+/// The problems that need attention, each with its cause and what would resolve it (MH-24).
 fn wrong(matrix: &Matrix<'_>, now: WallTime) -> Option<Grid> {
     let mut grid = Grid::new("What is wrong");
     for zone in matrix.zones.iter().filter_map(Zone::describe) {

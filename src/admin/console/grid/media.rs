@@ -1,4 +1,4 @@
-//! Live media as grids: the table's version, media relays, balancers, namespaces, and the history.
+//! The tables for live media: the media table's version and history, media relays, balancers and namespaces.
 
 use postroad_actors::media::status::{AgentStatus, BalancerStatus, RelayStatus, VersionStatus};
 use postroad_cluster::{
@@ -18,10 +18,10 @@ use postroad_host::{
 use super::{Cell, CellStyle, Grid, Layout, State, Target, cell};
 use crate::model::media::{self, duration, is_own_status};
 
-/// What is shown before the first table.
+/// The message shown until the first media table is published.
 pub const NO_TABLE: &str = "There is no media table yet. Start from the example: postroad balancer example --media";
 
-/// Everything but the history.
+/// All tables except the history.
 pub fn status(status: &AgentStatus) -> Vec<Grid> {
     if status.table.is_none() && !is_own_status(status) {
         return vec![Grid::default().line(NO_TABLE, CellStyle::Dim)];
@@ -29,7 +29,7 @@ pub fn status(status: &AgentStatus) -> Vec<Grid> {
     vec![summary(status), relays(&status.relays), balancers(status), placed(status)]
 }
 
-/// A balancer without a cluster.
+/// The tables for a standalone balancer that is not in a cluster.
 pub fn standalone(report: &BalancerReport) -> Vec<Grid> {
     let totals = report.totals;
     let [moves, refused, redirects] = [totals.moves, totals.refusals, totals.redirects].map(count);
@@ -40,7 +40,7 @@ pub fn standalone(report: &BalancerReport) -> Vec<Grid> {
     vec![summary, relays(&media::relays(report, None)), namespaces(&report.namespaces)]
 }
 
-/// What a balancer refuses, and why.
+/// Describes what a balancer is rejecting, and why.
 pub fn refusals(name: &str, report: &BalancerReport) -> Vec<String> {
     let requests = report.unavailable.iter().map(|why| format!("{name} refuses new requests: {why}"));
     requests.chain(report.refused_snapshot.iter().map(|why| format!("{name} has refused an update: {why}"))).collect()
@@ -50,7 +50,7 @@ fn refusal_lines(name: &str, report: &BalancerReport) -> Vec<Cell> {
     refusals(name, report).into_iter().map(|line| cell(line).style(CellStyle::Bad)).collect()
 }
 
-/// The version in force, and the maximum age beside the time that an update takes (CA-5).
+/// The current version, and the maximum age compared with the time that an update takes to propagate (CA-5).
 pub fn summary(status: &AgentStatus) -> Grid {
     let mut grid = Grid::new("Media table");
     if let Some(VersionStatus { version, at, reason, .. }) = status.versions.first() {
@@ -76,7 +76,7 @@ pub fn relays(relays: &[RelayStatus]) -> Grid {
         _ => State::Warn,
     };
     let word = |relay: &RelayStatus| relay.state.map_or_else(|| "unknown".to_owned(), |state| state.to_string());
-    // In a cell a long reason would be cut.
+    // Put reasons on their own lines, because a cell would truncate them.
     let reasons = relays.iter().filter_map(|relay| {
         let line = format!("{} is {}: {}", relay.name, word(relay), relay.reason.as_ref()?);
         Some(cell(line).style(state(relay).style()))
@@ -94,9 +94,9 @@ pub fn relays(relays: &[RelayStatus]) -> Grid {
     if has_addresses { grid.column("address", |relay| &relay.address) } else { grid }.done()
 }
 
-/// Each balancer with its version and how old that is (CA-4).
+/// Each balancer with its table version and the age of that version (CA-4).
 pub fn balancers(status: &AgentStatus) -> Grid {
-    /// The report of a balancer that is not silent, and how long ago it came.
+    /// The balancer's report and its age, unless the balancer is unreachable.
     fn fresh(balancer: &BalancerStatus) -> Option<(&BalancerReport, u64)> {
         balancer.report.as_ref().zip(balancer.heard_ms).filter(|_| !balancer.is_silent)
     }
@@ -140,7 +140,7 @@ pub fn balancers(status: &AgentStatus) -> Grid {
         .done()
 }
 
-/// A balancer's state in a word.
+/// A one-word summary of a balancer's state.
 pub fn balancer_state(balancer: &BalancerStatus, current: Option<Version>) -> (&'static str, State) {
     match balancer.report.as_ref().filter(|_| !balancer.is_silent) {
         None => ("unreachable", State::Bad),
@@ -150,7 +150,7 @@ pub fn balancer_state(balancer: &BalancerStatus, current: Option<Version>) -> (&
     }
 }
 
-/// The namespaces of all balancers, and how many the bound on load has moved (CA-10).
+/// The namespaces of all balancers, and how many were moved by the load limit (CA-10).
 pub fn placed(status: &AgentStatus) -> Grid {
     let mut grid = namespaces(&status.namespaces);
     if status.table.as_ref().is_some_and(|table| table.mode == Mode::Redirect) {
@@ -183,7 +183,7 @@ fn namespaces(loads: &[NamespaceLoad]) -> Grid {
         .done()
 }
 
-/// The versions, the newest first (CA-6).
+/// The table versions, newest first (CA-6).
 pub fn history(status: &AgentStatus) -> Grid {
     let slowest = |version: &VersionStatus| {
         let missing: Vec<_> =

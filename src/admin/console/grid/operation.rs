@@ -1,14 +1,14 @@
-//! The buttons of operations in a grid. Only the browser shows them.
+//! Operation buttons for table cells. Only the browser shows them.
 
 use super::{Cell, Target, cell};
 use crate::console::operate::catalog::Operation;
 
-/// A button that opens the form of an operation for the subject `of`. Several in one cell are joined with `and`.
+/// A button that opens an operation's form for the subject `of`. Use `and` to put several in one cell.
 pub(in crate::console) fn button(label: &str, operation: &Operation, of: &str) -> Cell {
     button_with(label, operation, of, &[])
 }
 
-/// The same with some inputs filled in, each by its id.
+/// Like [`button`], but prefills some inputs, identified by their IDs.
 pub(in crate::console) fn button_with(label: &str, operation: &Operation, of: &str, filled: &[(&str, &str)]) -> Cell {
     let (path, mut query) = operation.form_of(of);
     for (id, value) in filled {

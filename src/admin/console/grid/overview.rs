@@ -1,4 +1,4 @@
-//! The grids of the overview: relays, nodes, lanes, and what went wrong with this node's flows.
+//! The tables for the overview: relays, nodes, lanes, and this node's rejected and stalled flows.
 
 use std::time::Duration;
 
@@ -21,10 +21,10 @@ use crate::{
     },
 };
 
-/// A report younger than this is shown as "now", in milliseconds.
+/// A report younger than this many milliseconds is shown as "now".
 const FRESH_MS: u64 = 5_000;
 
-/// The pairs of relays with a common failure domain that are named below the table.
+/// How many pairs of relays that share a failure domain are listed below the table.
 const SHARED_SHOWN: usize = 3;
 
 pub const fn severity_style(severity: Severity) -> CellStyle {
@@ -44,7 +44,7 @@ pub(super) const fn relay_state(state: RelayState) -> State {
     }
 }
 
-/// The whole page in text: the state of the fleet, its problems and its tables.
+/// The text version of the page: the cluster's state, its problems and its tables.
 pub fn overview(page: &Overview) -> Vec<Grid> {
     let head = Grid::default().line(format!("{}: {}", page.cluster, page.sentence), severity_style(page.severity));
     let mut alerts = Grid::new(format!("Alerts ({})", page.problems.len()));
@@ -70,7 +70,7 @@ pub fn overview(page: &Overview) -> Vec<Grid> {
     grids.into_iter().flatten().collect()
 }
 
-/// The relays, with the load that their `cards` report. `relay list` adds columns of its own.
+/// The relays, with the load that their `cards` report. `relay list` adds more columns.
 pub fn relays<'a>(relays: &'a Relays, cards: &[NodeCard]) -> Columns<&'a Relay> {
     let heard = |relay: &Relay| cards.iter().find(|card| card.name == relay.name).map(|card| &card.heard);
     let service = |relay: &Relay| heard(relay).filter(|heard| heard.silence.is_none())?.stats.as_ref()?.relay.as_ref();
@@ -109,7 +109,7 @@ pub fn relays<'a>(relays: &'a Relays, cards: &[NodeCard]) -> Columns<&'a Relay> 
         })
 }
 
-/// The relays for the browser. Each row has the usual buttons, and the rare ones in a fold.
+/// The relay table for the browser. Each row has the common buttons, and the rare buttons are in a fold.
 pub(in crate::console) fn relays_with_buttons(page: &Overview) -> Grid {
     relays(&page.relays, &page.cards)
         .wide("actions", |relay| usual_buttons(relay, page.now))
@@ -123,7 +123,8 @@ pub(in crate::console) fn relays_with_buttons(page: &Overview) -> Grid {
         .class("traffic")
 }
 
-/// The next steps of taking a relay out of service, or back. A command other than a drain needs a connected relay.
+/// The buttons for the next step in taking a relay out of service or returning it. Only a drain works without a
+/// connected relay.
 fn usual_buttons(relay: &Relay, now: WallTime) -> Cell {
     let name = &relay.name;
     let is_connected = relay.connected == Some(true);
@@ -151,7 +152,7 @@ fn rare_buttons(relay: &Relay) -> Vec<Cell> {
     if relay.connected == Some(true) {
         buttons.push(button("Renew the certificate", &catalog::RENEW_RELAY, &relay.name));
     }
-    // A control node gets a new key only once it is lost.
+    // A control node only gets a new key after it is lost.
     if !relay.local || relay.connected == Some(false) {
         buttons.push(button("Re-enrol", &catalog::RE_ENROL_RELAY, &relay.name));
     }
@@ -170,7 +171,7 @@ fn describe_relay(relay: &Relay) -> Cell {
     relay_state(relay.state).named(short.wide().and(cell(long).narrow())).tooltip(tooltip)
 }
 
-/// The nodes. The figures of their actors are on the pages Tree and Actors, to which each row leads.
+/// The nodes. Each row links to the Tree and Actors pages, which have the actor statistics.
 pub fn nodes(cards: &[NodeCard]) -> Grid {
     Grid::new("Nodes")
         .about(cards.len().to_string())

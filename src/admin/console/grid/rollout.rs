@@ -1,4 +1,4 @@
-//! The grids of one workload's history: what its nodes do now, its rollouts, and its revisions.
+//! The tables for one workload's history: the current activity on its nodes, its rollouts, and its revisions.
 
 use postroad_actors::workload::status::{RolloutStatus, WorkloadStatus};
 use postroad_client::options::workload::{changes::summary, values::quoted};
@@ -34,7 +34,7 @@ pub fn placements(history: &WorkloadHistory) -> Grid {
 
 pub fn rollouts(history: &WorkloadHistory) -> Grid {
     let course = |RolloutRecord { rollout, output, output_lines, .. }: &RolloutRecord| {
-        // In another node's answer, only the list still has the ends of the lines.
+        // In a response from another node, only `output_lines` preserves the line breaks.
         let written = if output_lines.is_empty() { output.clone() } else { Some(output_lines.join("\n")) };
         let note = match output.as_deref() {
             _ if rollout.error.is_none() && rollout.rollback_error.is_none() => None,
@@ -60,7 +60,7 @@ pub fn rollouts(history: &WorkloadHistory) -> Grid {
         .done()
 }
 
-/// What a revision has changed, or what it runs if the one before it is not known.
+/// Describes what a revision changed, or what it runs if the previous revision is unknown.
 #[doc(hidden)]
 pub fn describe_revision(history: &WorkloadHistory, revision: &WorkloadRevision) -> String {
     match history.revisions.iter().find(|earlier| Some(earlier.number) == revision.previous) {
@@ -70,7 +70,7 @@ pub fn describe_revision(history: &WorkloadHistory, revision: &WorkloadRevision)
     }
 }
 
-/// The revisions, the latest first. The last column of text is the caller's.
+/// The revisions, newest first. The caller provides the last text column.
 pub fn revisions(history: &WorkloadHistory, heading: &str, describe: impl Fn(&WorkloadRevision) -> String) -> Grid {
     let standing = |revision: &WorkloadRevision| {
         let rollouts = history.rollouts.iter().map(|record| &record.rollout);
@@ -82,7 +82,7 @@ pub fn revisions(history: &WorkloadHistory, heading: &str, describe: impl Fn(&Wo
         };
         state.named(if revision.number == history.current { format!("current, {word}") } else { word.to_owned() })
     };
-    // The cluster refuses a rollback to a revision that is not proven.
+    // The cluster rejects a rollback to an unproven revision.
     let roll_back = |revision: &WorkloadRevision| {
         if revision.number == history.current || revision.proven.is_none() {
             return None;

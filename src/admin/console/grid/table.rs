@@ -1,17 +1,18 @@
-//! A grid: a title, lines and a table. A column is defined in one expression, with its heading and its cells.
+//! Defines [`Grid`], a table with a title and notes, and the builder that defines each column's heading and cells in
+//! one expression.
 
 use super::cell::{Cell, CellStyle, Form, Shown, State, Target, cell};
 
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Grid {
     pub title: Cell,
-    /// Sentences about the table. They stand above it in text, and below it in the browser.
+    /// Notes about the table. They appear above it in text, and below it in the browser.
     pub lines: Vec<Cell>,
-    /// What is shown instead of a table without rows.
+    /// The message shown if there are no rows.
     pub empty: Cell,
-    /// The class of the table in the style sheet.
+    /// The table's CSS class.
     pub class: &'static str,
-    /// Whether text outputs never cut a cell. A part of an address would mislead.
+    /// Whether text outputs must never truncate a cell. A partial address would be misleading.
     pub is_whole: bool,
     pub columns: Vec<Column>,
     pub rows: Vec<Row>,
@@ -20,25 +21,25 @@ pub struct Grid {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Column {
     pub heading: String,
-    /// The heading in the browser, where that is longer.
+    /// A longer heading for the browser.
     pub wide_heading: Option<&'static str>,
-    /// Numbers align to the right.
+    /// Numeric columns are right-aligned.
     pub is_numeric: bool,
     pub shown: Shown,
-    /// The value of `sort` in the query that sorts by this column.
+    /// The value of the `sort` query parameter that sorts by this column.
     pub sort: Option<&'static str>,
-    /// Whether the rows ascend, if they are sorted by this column now.
+    /// Whether the order is ascending, if the table is currently sorted by this column.
     pub ascends: Option<bool>,
 }
 
-/// How the browser sets a row apart.
+/// How the browser highlights a row.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Mark {
-    /// The page is about it.
+    /// The row is the subject of the page.
     Here,
-    /// A search has found it.
+    /// The row matches the search.
     Found,
-    /// Its node does not answer, so its figures are old.
+    /// The row's node is not responding, so its values are stale.
     Silent,
     Failed,
 }
@@ -47,14 +48,15 @@ pub enum Mark {
 pub struct Row {
     /// One for each column.
     pub cells: Vec<Cell>,
-    /// Its colour in text: that of its cell with a state, unless it is set.
+    /// The row color in text outputs. It defaults to the color of the cell that has a state.
     pub style: CellStyle,
     /// The page that it opens in the terminal console.
     pub target: Option<Target>,
-    /// Its name, unique in the table. By it the browser's keys select it, and a live page moves it.
+    /// A key that is unique in the table. The browser uses it for keyboard selection and to track the row in live
+    /// updates.
     pub key: Option<String>,
     pub mark: Option<Mark>,
-    /// A table that the browser folds away below the row.
+    /// A nested table that the browser shows collapsed below the row.
     pub details: Option<Grid>,
 }
 
@@ -64,7 +66,7 @@ impl Grid {
         Self { title: title.into(), ..Self::default() }
     }
 
-    /// Adds small words behind the title, in the browser.
+    /// Adds a subtitle after the title, in the browser only.
     pub fn about(self, words: impl Into<Cell>) -> Self {
         Self { title: self.title.and(cell(words).form(&Form::Small).wide()), ..self }
     }
@@ -92,13 +94,13 @@ impl Grid {
         Self { is_whole: true, ..self }
     }
 
-    /// Begins the table, with a row for each item.
+    /// Starts building the table, with one row per item.
     pub fn of<T: Copy>(self, items: impl IntoIterator<Item = T>) -> Columns<T> {
         let items: Vec<T> = items.into_iter().collect();
         Columns { grid: Self { rows: vec![Row::default(); items.len()], ..self }, items }
     }
 
-    /// Leaves these columns out of text, for a command that has less room than the terminal console.
+    /// Hides these columns in text, for commands that have less space than the terminal console.
     pub fn without(mut self, headings: &[&str]) -> Self {
         for column in self.columns.iter_mut().filter(|column| headings.contains(&column.heading.as_str())) {
             column.shown = Shown::Wide;
@@ -106,10 +108,11 @@ impl Grid {
         self
     }
 
-    /// Keeps these columns, in this order.
+    /// Keeps only these columns, in this order.
     ///
     /// # Panics
-    /// If the grid has no column with such a heading, which is a mistake in the program.
+    ///
+    /// Panics if the grid has no column with one of the headings, which is a bug.
     pub fn select(mut self, headings: &[&str]) -> Self {
         let find = |heading: &&str| self.columns.iter().position(|column| column.heading == *heading);
         let places: Vec<usize> =
@@ -123,7 +126,7 @@ impl Grid {
     }
 }
 
-/// A grid whose columns are being defined. A heading that begins with `>` is that of numbers.
+/// A builder for a grid's columns. A heading that starts with `>` marks a numeric column.
 pub struct Columns<T> {
     grid: Grid,
     items: Vec<T>,
@@ -165,7 +168,7 @@ impl<T: Copy> Columns<T> {
         self
     }
 
-    /// Lets the last column's heading sort by `key`. `order` is the present key, and whether the rows ascend.
+    /// Makes the last column sortable by `key`. `order` is the current sort key and whether it is ascending.
     pub fn sorts(mut self, key: &'static str, order: (&str, bool)) -> Self {
         if let Some(column) = self.grid.columns.last_mut() {
             column.sort = Some(key);
@@ -174,7 +177,7 @@ impl<T: Copy> Columns<T> {
         self
     }
 
-    /// Sets what belongs to whole rows.
+    /// Sets the properties of each row.
     pub fn rows(mut self, set: impl Fn(T, &mut Row)) -> Self {
         for (row, item) in self.grid.rows.iter_mut().zip(&self.items) {
             set(*item, row);

@@ -1,4 +1,4 @@
-//! Grids as commands print them. The terminal console draws the same table and lines.
+//! Renders grids as text for commands. The terminal console uses the same table and lines.
 
 use postroad_host::output::{
     result::Style,
@@ -11,14 +11,14 @@ use super::{
 };
 
 impl Grid {
-    /// The lines that text outputs show, each in its styled parts.
+    /// The lines that text outputs show, each as a list of styled parts.
     pub fn narrow_lines(&self) -> Vec<Vec<(String, CellStyle)>> {
         let empty = self.rows.is_empty().then(|| self.empty.clone().dim());
         let lines = self.lines.iter().chain(&empty).map(|line| line.spans().collect::<Vec<_>>());
         lines.filter(|spans| !spans.is_empty()).collect()
     }
 
-    /// The heading and then each row as one line, with the columns that text outputs show; nothing without rows.
+    /// The heading line and one line per row, with the columns that text outputs show. Empty if there are no rows.
     pub fn narrow_table(&self, width: Width) -> Vec<String> {
         if self.rows.is_empty() {
             return Vec::new();
@@ -32,14 +32,14 @@ impl Grid {
         table.lines(if has_addresses { Width::Whole } else { width })
     }
 
-    /// The title, the lines, and the table in at most 100 columns unless it has addresses.
+    /// Renders the title, the lines and the table. The table is limited to 100 columns unless it contains addresses.
     pub fn text(&self, style: Style) -> String {
         let title = Some(self.title.text()).filter(|title| !title.is_empty()).map(|title| style.heading(title));
         let lines = title.into_iter().chain(self.painted_lines(style)).chain(self.painted_table(style));
         lines.map(|line| line + "\n").collect()
     }
 
-    /// What a command that lists prints: the table with `-` in empty cells, and then the lines.
+    /// Renders the output of a list command: the table with `-` in empty cells, followed by the lines.
     pub fn list(mut self, style: Style) -> String {
         for cell in self.rows.iter_mut().flat_map(|row| &mut row.cells).filter(|cell| cell.text().is_empty()) {
             *cell = Cell::from("-");
@@ -59,7 +59,7 @@ impl Grid {
     }
 }
 
-/// All grids, one below the other.
+/// Renders several grids, one after another.
 pub fn text(grids: &[Grid], style: Style) -> String {
     let parts: Vec<String> = grids.iter().map(|grid| grid.text(style)).collect();
     parts.join("\n").trim_end().to_owned()

@@ -1,4 +1,5 @@
-//! The grids of the topology: circuits, sessions, and the relays that the browser has in its picture.
+//! The tables for the Topology page: circuits, sessions, and the relays, which the browser shows in its diagram
+//! instead.
 
 use std::collections::BTreeMap;
 
@@ -9,10 +10,10 @@ use postroad_host::output::format::{self, microseconds, nonzero};
 use super::{CellStyle, Form, Grid, Layout, State, Target, cell, overview::relay_state};
 use crate::model::topology::{CircuitLine, SessionLine, Topology};
 
-/// Relays that have a column of round trips: no screen is wider, and the page may be of a compromised node.
+/// The maximum number of round-trip columns. No screen fits more, and the page may come from a compromised node.
 const COLUMNS_MAX: usize = 64;
 
-/// The whole page in text.
+/// The text version of the page.
 pub fn topology(page: &Topology) -> Vec<Grid> {
     vec![relays(page), circuits(&page.threads, &page.names()), sessions(page)]
 }
@@ -60,7 +61,7 @@ pub fn circuits(circuits: &[CircuitLine], name: &impl Fn(NodeId) -> String) -> G
         .done()
 }
 
-/// The round trips of each node: a column for each relay in the browser, and one list in text.
+/// Each node's round-trip times, with one column per relay in the browser and a single list in text.
 pub fn sessions(page: &Topology) -> Grid {
     let name = page.names();
     let mut nodes: BTreeMap<NodeId, BTreeMap<NodeId, &SessionLine>> = BTreeMap::new();
@@ -101,7 +102,7 @@ pub fn sessions(page: &Topology) -> Grid {
 mod tests {
     use super::*;
 
-    /// The script of a live page keeps one row of a name.
+    /// Live updates keep only one row per key.
     #[test]
     fn circuits_of_one_pair_are_rows_of_their_own() {
         let lines = [7, 8].map(|number| CircuitLine {

@@ -1,25 +1,26 @@
-//! The grid of one request across nodes. In text each step is indented below its cause; the browser has a picture.
+//! The table for a request traced across nodes. In text, each step is indented below its cause. The browser draws a
+//! timeline instead of indenting.
 
 use postroad_host::output::format::microseconds;
 
 use super::{Cell, CellStyle, Form, Grid, Layout, Mark, Target, cell};
 use crate::model::trace::{Trace, TraceSpan};
 
-/// How far steps are indented at most.
+/// The maximum indentation depth.
 const DEPTH_MAX: usize = 8;
 
-/// The number of causes before each step.
+/// The length of each step's causal chain.
 fn depths(steps: &[TraceSpan]) -> Vec<usize> {
     let mut depths: Vec<usize> = Vec::with_capacity(steps.len());
     for (at, step) in steps.iter().enumerate() {
-        // The cause of a step is listed before it, unless clocks differ.
+        // A step's cause is listed before it, unless the clocks are skewed.
         let depth = step.cause.filter(|cause| *cause < at).map_or(0, |cause| depths[cause] + 1);
         depths.push(depth);
     }
     depths
 }
 
-/// The sentences that say which steps are missing.
+/// Notes about steps that are missing from the trace.
 pub fn gaps(page: &Trace) -> impl Iterator<Item = String> {
     let silent = page
         .silent
@@ -28,7 +29,7 @@ pub fn gaps(page: &Trace) -> impl Iterator<Item = String> {
     silent.chain(page.cut.iter().map(|node| format!("{node} has more steps than are shown")))
 }
 
-/// The steps in the order of time.
+/// The steps in chronological order.
 pub fn trace(page: &Trace) -> Grid {
     let depths = depths(&page.steps);
     Grid::new(cell(format!("Trace {}", page.id)).narrow().and(cell("Steps").wide()))

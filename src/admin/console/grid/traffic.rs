@@ -1,4 +1,4 @@
-//! The grids of the pages Links, Addresses and Balancers.
+//! The tables for the Links, Addresses and Balancers pages.
 
 use std::time::Duration;
 
@@ -17,7 +17,7 @@ use crate::{
     },
 };
 
-/// The consumers of a link that the browser shows; the JSON of the page has all.
+/// How many consumers of a link the browser shows. The page's JSON has all of them.
 const CONSUMERS_SHOWN: usize = 3;
 
 const fn state(condition: Condition) -> State {
@@ -34,13 +34,13 @@ fn named(condition: Condition) -> Cell {
     state(condition).named(condition.as_str())
 }
 
-/// How many there are in which state: `3 failing, 97 ok`.
+/// The counts by state, such as `3 failing, 97 ok`.
 pub fn summary(excerpt: &Excerpt) -> String {
     let states = excerpt.by_state.iter().map(|(state, found)| format!("{} {}", count(*found as u64), state.as_str()));
     states.collect::<Vec<_>>().join(", ")
 }
 
-/// A grid for a part of a list. The browser has its own heading, filters and pager, so these lines are for text.
+/// A grid for one page of a list. Its lines only appear in text, as the browser has its own heading, filters and pager.
 fn listing(title: &str, excerpt: &Excerpt, shown: usize, empty: Cell) -> Grid {
     let part = (shown < excerpt.total && shown > 0).then(|| {
         let [last, found] = [excerpt.first.saturating_add(shown), excerpt.found].map(|number| count(number as u64));
@@ -84,7 +84,7 @@ pub fn links(page: &Links) -> Grid {
     let explained = |link: &Link| Query::default().with("link", &link.name);
     let explain = |query: Query| Target::Page("/explain".to_owned(), query);
     let add = command("postroad link add NAME --from NODE=127.0.0.1:PORT --to NODE=HOST:PORT");
-    // The browser lists them above the table. A terminal may be too narrow for the last column.
+    // The browser lists the causes above the table. A terminal may be too narrow for the last column.
     let causes = page.causes.iter().map(|cause| {
         let links =
             if cause.links == 1 { cause.names.clone() } else { format!("{} links ({})", cause.links, cause.names) };
@@ -107,7 +107,7 @@ pub fn links(page: &Links) -> Grid {
         .column("why", |link| {
             cell(&link.why).style_if(link.state == Condition::Ok, CellStyle::Dim).layout(Layout::Wrap)
         })
-        // The links to a workload's replicas are not on this page, so each of these is an operator's own.
+        // Internal links to workload replicas are not on this page, so every link here can be removed.
         .wide("actions", |link| button("Remove", &catalog::REMOVE_LINK, &link.name))
         .rows(|link, row| {
             row.key = Some(format!("link {}", link.name));

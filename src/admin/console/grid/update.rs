@@ -1,4 +1,4 @@
-//! The grids of an update: its plan, and its run.
+//! The tables for a rolling update: its plan and its progress.
 
 use postroad_actors::update::status::{NodeStep, UpdateStatus};
 use postroad_cluster::update::{plan::Plan, record::Phase};
@@ -19,7 +19,7 @@ const fn state(phase: Phase) -> State {
 
 pub fn run(status: &UpdateStatus) -> Grid {
     let nodes = || status.run.iter().flat_map(|run| &run.nodes);
-    // A column would cut the notes short in a terminal.
+    // Put notes on their own lines, because a column would truncate them in a terminal.
     let note = |node: &NodeStep| cell(format!("{}: {}", node.name, node.note)).narrow();
     let notes = nodes().filter(|node| !node.note.is_empty()).map(note);
     let summary = status.run.iter().flat_map(|run| [Some(format!("The {}", run.summary())), run.advice()]);

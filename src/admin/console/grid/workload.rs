@@ -1,4 +1,4 @@
-//! The grid of the workloads: where each replica runs, who could take it over, and which relays vote on that.
+//! The workload tables: where each replica runs, which nodes could take it over, and which relays vote on that.
 
 pub(in crate::console) mod placements;
 
@@ -14,7 +14,7 @@ use crate::{
     model::{query::Query, survival},
 };
 
-/// The addresses of a workload that the browser shows; the workload's own page has all.
+/// How many of a workload's addresses the browser shows. The workload's own page has all of them.
 const ADDRESSES_SHOWN: usize = 3;
 
 pub(in crate::console) const fn state(state: WorkloadState) -> State {
@@ -30,13 +30,13 @@ fn own_page(workload: &WorkloadStatus) -> Target {
     Target::Page(format!("/workloads/{}", workload.name), Query::default())
 }
 
-/// Its name, as a link to its page.
+/// The workload's name, linked to its page.
 pub(super) fn linked_name(workload: &WorkloadStatus) -> Cell {
     cell(workload.name.as_str()).to(own_page(workload))
 }
 
 pub fn workloads(page: &WorkloadPage) -> Grid {
-    // In text a long reason would be cut in a cell.
+    // In text, put reasons on their own lines, because a cell would truncate them.
     let reasons = page.workloads.iter().filter_map(|workload| {
         let word = cell(workload.state.as_str()).style(state(workload.state).style());
         Some(cell(format!("{} is ", workload.name)).and(word).and(format!(": {}", workload.reason.as_ref()?)).narrow())
@@ -82,7 +82,7 @@ pub fn workloads(page: &WorkloadPage) -> Grid {
         .done()
 }
 
-/// The nodes that are first in line for a lost replica, as the verdict names them.
+/// The nodes that are first in line to replace a lost replica, according to the verdict.
 fn successors(workload: &WorkloadStatus) -> Cell {
     if workload.lacks_majority_for_takeover() {
         return cell("none, without a majority").style(CellStyle::Warn);
@@ -117,7 +117,7 @@ fn successors(workload: &WorkloadStatus) -> Cell {
     }
 }
 
-/// At most `count` workloads, those that need attention first and the stopped ones last.
+/// Up to `count` workloads, with those that need attention first and stopped workloads last.
 #[doc(hidden)]
 pub fn worst_first(workloads: &[WorkloadStatus], count: usize) -> Vec<&WorkloadStatus> {
     let mut all: Vec<&WorkloadStatus> = workloads.iter().collect();
@@ -125,7 +125,7 @@ pub fn worst_first(workloads: &[WorkloadStatus], count: usize) -> Vec<&WorkloadS
         WorkloadState::Down => 0,
         WorkloadState::Degraded | WorkloadState::Unknown => 1,
         WorkloadState::Running if workload.open_rollout().is_some() => 2,
-        // The verdict below the table refers to its note.
+        // The verdict below the table refers to this workload's note.
         WorkloadState::Running if workload.weakness().is_some() => 3,
         WorkloadState::Running => 4,
         WorkloadState::Stopping | WorkloadState::Stopped => 5,
@@ -160,7 +160,7 @@ pub fn summary(workloads: &[&WorkloadStatus]) -> Grid {
     if has_remarks { grid } else { grid.without(&["note"]) }
 }
 
-/// Its notes, and then the age of its last backup.
+/// The workload's notes, followed by the age of its last backup.
 fn remark(workload: &WorkloadStatus) -> Option<Cell> {
     let Some(backup) = &workload.backup else { return notes(workload) };
     let age = cell(backup.summary());
@@ -171,7 +171,7 @@ fn remark(workload: &WorkloadStatus) -> Option<Cell> {
     })
 }
 
-/// What the loss of a host would do to it, and a rollout that is open.
+/// Describes how losing a host would affect the workload, and any open rollout.
 fn notes(workload: &WorkloadStatus) -> Option<Cell> {
     let rollout = workload.open_rollout().filter(|_| workload.is_wanted()).map(|open| {
         let text = if open.has_failed {
@@ -206,7 +206,7 @@ fn data_notes(data: &DataStatus, weakness: Option<&str>) -> String {
     [weakness, copy, kept].into_iter().flatten().collect::<Vec<_>>().join("; ")
 }
 
-/// A URL with a host name says where it leads by itself. Any other address needs its nodes.
+/// The workload's addresses. A URL with a host name is self-explanatory, and other addresses also show their nodes.
 fn addresses(workload: &WorkloadStatus) -> Cell {
     let address = |(address, nodes): &(String, Vec<String>)| {
         let place = match &nodes[..] {
@@ -222,14 +222,14 @@ fn addresses(workload: &WorkloadStatus) -> Cell {
     wide.and(cell(all.first().map(address)).and(more(1)).narrow())
 }
 
-/// The current revision, and the state of a rollout that is under way or has failed. It links to the history.
+/// The current revision, and the state of a rollout that is in progress or failed. Links to the history.
 fn revision(workload: &WorkloadStatus) -> Cell {
     let Some(number) = workload.revision else { return Cell::default() };
     let open = workload.open_rollout().map(|open| format!(", {}", open.state.as_str()));
     cell(number.to_string()).and(open).to(Target::Page(format!("/rollouts/{}", workload.name), Query::default()))
 }
 
-/// The node of a replica, which is marked while the replica gets no connections.
+/// A replica's node, marked if the replica is not receiving connections.
 fn place(replica: &ReplicaStatus) -> Cell {
     let node = &replica.node;
     if replica.obstacle.is_none() {

@@ -1,4 +1,4 @@
-//! The page of actions as HTML: a form for each, with a token and a reason, and the audit below.
+//! The Act page: a form for each action, which takes a token and a reason, followed by the audit log.
 
 use maud::{Markup, html};
 use postroad_actors::relays::status::Relay;
@@ -17,22 +17,22 @@ use crate::{
     model::{overview::Overview, query::Query},
 };
 
-/// The page. The server renders it, since the API does not know who may act from this console.
+/// The page definition. The server renders it, because the API does not know who may act from this console.
 pub const PAGE: Page = Page { path: "/act", name: "Act", key: Some('x'), ..Page::EMPTY };
 
-/// The input of the page.
+/// The data that the page shows.
 pub struct Shown<'a> {
-    /// The fleet, as far as it is known.
+    /// The cluster overview, if available.
     pub overview: Option<&'a Overview>,
     /// Whether this console allows actions.
     pub may: bool,
-    /// The node whose console it is.
+    /// The node that serves this console.
     pub node: &'a str,
     /// The actions of this console, with their results.
     pub lines: &'a [ConsoleAuditEntry],
-    /// The cluster's audit; known to control nodes.
+    /// The cluster's audit log, which comes from a control node.
     pub audit: Option<Audit>,
-    /// The time of the page.
+    /// The time at which the page is rendered.
     pub now: WallTime,
 }
 
@@ -42,7 +42,7 @@ const AUDIT_SHOWN: usize = 50;
 const REMOVAL: &str = "A drained or offline remote relay leaves the cluster for good. Its host keeps its service: stop it \
                        there, and run postroad leave --forget.";
 
-/// If actions are off, it explains how to allow them.
+/// Renders the page. If actions are disabled, it explains how to enable them.
 pub fn render(page: &Shown<'_>, query: &Query) -> Markup {
     html! {
         (heading())
@@ -57,7 +57,7 @@ pub fn render(page: &Shown<'_>, query: &Query) -> Markup {
     }
 }
 
-/// The page on an operator's machine. `node_page` is the address of the same page in the node's own console.
+/// Renders the page on an operator's machine. `node_page` is the URL of the same page in the node's own console.
 pub(in crate::console) fn from_afar(audit: Option<&Audit>, node_page: &str, query: &Query) -> Markup {
     html! {
         (heading())
@@ -103,7 +103,7 @@ fn forms(page: &Shown<'_>, query: &Query) -> Markup {
     }
 }
 
-/// The remote relays, none of them preselected. Those that cannot be removed yet are disabled, and say why (RP-49).
+/// A menu of remote relays with none preselected. Relays that cannot be removed yet are disabled and show why (RP-49).
 fn removable(relays: &[Relay], now: WallTime) -> Markup {
     let obstacle = |relay: &Relay| match relay.removable_after {
         Some(after) if after > now => Some(format!("offline, can be removed {}", relative_time(after, now))),

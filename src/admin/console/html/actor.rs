@@ -1,4 +1,4 @@
-//! One actor as HTML: what it is doing, its state with the changes, its messages, and its past.
+//! The page for one actor: its current activity, its state and recent changes, its messages, and its earlier states.
 
 use maud::{Markup, html};
 use postroad_core::time::WallTime;
@@ -61,7 +61,7 @@ fn render(page: &Actor, query: &Query) -> Markup {
     }
 }
 
-/// The path with a link for each part.
+/// The actor's path as breadcrumb links.
 fn trail(path: &str, query: &Query) -> Markup {
     let ends = path.match_indices('/').map(|(at, _)| at).chain([path.len()]);
     html! {
@@ -111,7 +111,7 @@ fn numbers(actor: &ActorView) -> Markup {
     }
 }
 
-/// The slider over the events whose states can be recomputed.
+/// The slider for stepping through the events whose states can be recomputed.
 fn slider(page: &Actor, query: &Query) -> Markup {
     let Some((first, last)) = page.known.filter(|(first, last)| last > first) else { return html! {} };
     let at = page.past.as_ref().map_or(last, |past| past.number);

@@ -1,4 +1,4 @@
-//! The list of actors as HTML: headings sort, filters are in the address, numbers are aligned.
+//! The Actors page: a sortable list of a node's actors, with its filters stored in the URL.
 
 use maud::{Markup, html};
 use postroad_host::output::format;

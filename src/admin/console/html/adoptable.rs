@@ -1,4 +1,4 @@
-//! The containers and Compose projects that run on the hosts, each with the button that adopts it.
+//! The list of containers and Compose projects running on the hosts, each with an Adopt button.
 
 use maud::{Markup, html};
 use postroad_api::types::adoptable::{Adoptable, AdoptablePage};

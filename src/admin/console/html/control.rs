@@ -1,4 +1,4 @@
-//! The control plane as HTML.
+//! The Control page: the control plane's members and terms, each node's policy, and unreachable relays.
 
 use maud::{Markup, html};
 use postroad_actors::control::status::ControlView;

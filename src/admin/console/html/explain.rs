@@ -1,4 +1,4 @@
-//! The page Explain as HTML: how each circuit rates every relay, and what it would do if a relay died.
+//! The Explain page: how each circuit ranks the relays, and what it would do if a relay failed.
 
 use maud::{Markup, html};
 

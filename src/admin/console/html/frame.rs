@@ -1,4 +1,4 @@
-//! The frame around every page: navigation, the state of the fleet, and the selected node.
+//! The layout shared by all pages: the navigation bar, the cluster's state, and the node selector.
 
 use maud::{DOCTYPE, Markup, html};
 use postroad_actors::problem::Severity;
@@ -13,7 +13,7 @@ use crate::{
     },
 };
 
-/// The tabs of the bar, each with the paths of its pages. A tab opens its first page.
+/// The navigation tabs, each with the paths of its pages. A tab opens its first page.
 const TABS: &[(&str, &[&str])] = &[
     ("Overview", &["/"]),
     ("Workloads", &["/workloads", "/workloads/NAME", "/rollouts/NAME"]),
@@ -26,33 +26,33 @@ const TABS: &[(&str, &[&str])] = &[
     ("Act", &["/act"]),
 ];
 
-/// The pages that have a key, with that key.
+/// The pages that have a keyboard shortcut, with that shortcut.
 fn bar_pages() -> impl Iterator<Item = (&'static Page, char)> {
     PAGES.iter().filter_map(|page| Some((page, page.key?)))
 }
 
-/// What the frame shows around a page.
+/// The data for the layout around a page.
 #[derive(Clone, Debug, Default)]
 pub struct Frame {
     pub cluster: String,
     /// The node that serves the page.
     pub serves: String,
-    /// The severity, and its sentence.
+    /// The cluster's severity and its one-sentence summary.
     pub severity: Option<(Severity, String)>,
-    /// The fleet.
+    /// The cluster's nodes.
     pub cards: Vec<NodeCard>,
     /// The page's path.
     pub path: String,
     /// The page's filters.
     pub query: Query,
-    /// Warnings: a node that is unreachable, or a page that is old.
+    /// Warnings, such as an unreachable node or a stale page.
     pub warnings: Vec<String>,
-    /// Whether the page is not updated, since it shows the result of a form.
+    /// Whether live updates are disabled, because the page shows the result of a form.
     pub still: bool,
 }
 
 impl Frame {
-    /// The frame of a page, as far as the fleet is known.
+    /// Creates the frame for a page, using the overview if it is available.
     pub fn new(overview: Option<&Overview>, serves: &str, path: &str, query: &Query) -> Self {
         Self {
             cluster: overview.map(|overview| overview.cluster.clone()).unwrap_or_default(),
@@ -78,7 +78,7 @@ impl Frame {
         TABS.iter().map(|(_, paths)| *paths).find(|paths| paths.contains(&path)).unwrap_or_default()
     }
 
-    /// The address of a page, with the selected node if the page shows one.
+    /// The URL of a page. It keeps the selected node if the page is about one node.
     fn address(&self, page: &Page) -> String {
         if page.of_a_node { self.query.only(&["node"]) } else { Query::default() }.address(page.path)
     }
@@ -88,7 +88,7 @@ impl Frame {
     }
 }
 
-/// The whole page around `main`.
+/// Renders a complete HTML document around `main`.
 pub fn page(frame: &Frame, title: &str, main: &Markup) -> Markup {
     html! {
         (DOCTYPE)
@@ -102,7 +102,7 @@ pub fn page(frame: &Frame, title: &str, main: &Markup) -> Markup {
                 link rel="icon" href="/icon.svg" type="image/svg+xml";
                 script src="/script.js" defer {}
                 script src="/operate.js" type="module" {}
-                // A form must not be emptied while somebody fills it in.
+                // Do not auto-refresh a form while someone is filling it in.
                 @if !frame.still && frame.path != "/act" { noscript { meta http-equiv="refresh" content="5"; } }
             }
             body data-path=(frame.path) data-still[frame.still] {
@@ -116,7 +116,7 @@ pub fn page(frame: &Frame, title: &str, main: &Markup) -> Markup {
     }
 }
 
-/// The part of an open page that is updated: the sentence, the warnings and the content.
+/// The part of a page that is updated live: the summary, the warnings and the content.
 pub fn inner(frame: &Frame, main: &Markup) -> Markup {
     html! {
         @if let Some((health, sentence)) = &frame.severity {
@@ -152,7 +152,7 @@ fn bar(frame: &Frame) -> Markup {
                         a href=(frame.address(page)) aria-current=[(frame.tab() == *paths).then_some("page")] { (name) }
                     }
                 }
-                // The script opens a page by the link with its key.
+                // The script implements keyboard shortcuts by following these hidden links.
                 @for (page, key) in bar_pages() { a hidden href=(frame.address(page)) data-key=(key) { (page.name) } }
             }
             span.live title="The page is updated live" { span.beat {} span.age { "live" } }
@@ -162,7 +162,7 @@ fn bar(frame: &Frame) -> Markup {
     }
 }
 
-/// Links to the pages of a tab that has several.
+/// Links to the pages of the current tab, if it has several.
 fn siblings(frame: &Frame) -> Markup {
     let pages: Vec<&Page> =
         frame.tab().iter().filter_map(|path| page_at(path)).filter(|page| page.key.is_some()).collect();
@@ -177,7 +177,7 @@ fn siblings(frame: &Frame) -> Markup {
     }
 }
 
-/// Links to the same page of every node.
+/// Links to the same page on every node.
 fn nodes(frame: &Frame) -> Markup {
     html! {
         nav.nodes aria-label="Nodes" {
@@ -220,7 +220,7 @@ fn keys() -> Markup {
     }
 }
 
-/// The page of a failure.
+/// Renders an error page.
 pub fn failure(failure: &Failure) -> Markup {
     html! {
         section.failure {

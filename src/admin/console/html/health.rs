@@ -1,4 +1,4 @@
-//! Who reaches which server as HTML: the matrix, what is wrong and why, and a slider through the last two hours.
+//! The Health page: the reachability matrix, current problems and their causes, and a slider for the last two hours.
 
 use maud::{Markup, html};
 use postroad_actors::health::status::{ServerHealth, ServerState};
@@ -34,10 +34,10 @@ pub const PAGE: Page = Page {
     ..Page::EMPTY
 };
 
-/// Servers that are described below the picture; more are read in the JSON of the page.
+/// How many servers are described below the matrix. The page's JSON has the rest.
 const DESCRIBED_MAX: usize = 100;
 
-/// Changes of verdicts that are listed.
+/// How many verdict changes are listed.
 const EVENTS_SHOWN: usize = 40;
 
 fn render(mesh: &Mesh, query: &Query) -> Markup {
@@ -60,7 +60,7 @@ fn render(mesh: &Mesh, query: &Query) -> Markup {
     }
 }
 
-/// The slider over the moments that the leader remembers.
+/// The slider for stepping through the leader's health history.
 fn slider(mesh: &Mesh, then: Option<&Mesh>) -> Markup {
     let Some(first) = mesh.past.first() else { return html! {} };
     let at = then.map(|then| then.now);
@@ -128,7 +128,7 @@ fn picture(matrix: &Matrix<'_>, is_past: bool) -> Markup {
     }
 }
 
-/// The servers of a large fleet that need no attention.
+/// The healthy servers of a large cluster, drawn as strips.
 fn healthy(matrix: &Matrix<'_>, strips: &[(&Row<'_>, Markup)]) -> Markup {
     let zones: Vec<&str> = matrix.zones.iter().map(|zone| zone.name.unwrap_or("no zone")).collect();
     let healthy = matrix.rows.iter().filter(|row| !row.needs_attention()).count();
@@ -139,7 +139,7 @@ fn healthy(matrix: &Matrix<'_>, strips: &[(&Row<'_>, Markup)]) -> Markup {
     }
 }
 
-/// Servers that need attention, each with its cause and what would end it (MH-24).
+/// The servers that need attention, each with the cause and what would resolve it (MH-24).
 fn wrong(matrix: &Matrix<'_>, now: WallTime) -> Markup {
     let rows: Vec<&Row<'_>> = matrix.rows.iter().filter(|row| row.needs_attention()).collect();
     html! {
@@ -177,7 +177,7 @@ fn server(row: &Row<'_>, now: WallTime) -> Markup {
     }
 }
 
-/// The checkers, and the servers that could become one. Only a server with a node can.
+/// The checkers, and the servers that could become checkers. Only servers with a node are eligible.
 fn checkers(servers: &[ServerHealth]) -> Markup {
     let with_node = servers.iter().filter(|server| server.node.is_some());
     let (marked, others): (Vec<&ServerHealth>, Vec<&ServerHealth>) = with_node.partition(|server| server.checker);
@@ -188,7 +188,7 @@ fn checkers(servers: &[ServerHealth]) -> Markup {
             @for server in &marked {
                 p {
                     b { (server.name) } " "
-                    // A server without an address can be nothing but a checker.
+                    // A server without an address can only be a checker.
                     @if server.address.is_some() { (button("Unmark", &catalog::UNMARK_CHECKER, &server.name)) }
                 }
             }
@@ -202,7 +202,7 @@ fn checkers(servers: &[ServerHealth]) -> Markup {
     }
 }
 
-/// Probers whose votes are ignored, and the servers that are marked because of them alone (MH-12).
+/// The probers whose votes are ignored, and the servers that are marked only because of them (MH-12).
 fn doubted(matrix: &Matrix<'_>) -> Markup {
     let doubted: Vec<_> = matrix.doubted().collect();
     let marked = matrix.rows.iter().filter(|row| row.is_doubtful).count();
@@ -228,7 +228,7 @@ mod tests {
         model::health::samples::{NOW, faulty, mesh},
     };
 
-    /// The whole page. With a directory in `POSTROAD_PAGES` it is written there too, for people who want to look at it.
+    /// Renders the page. If `POSTROAD_PAGES` is set to a directory, also writes the page there for manual inspection.
     fn shown(name: &str, mesh: &Mesh, query: &str) -> String {
         let query = Query::parse(query);
         let frame = Frame::new(None, "fra-1", "/health", &query);
@@ -263,7 +263,7 @@ mod tests {
         ] {
             assert!(text.contains(part), "{part} is not in\n{text}");
         }
-        // The console's policy for browsers forbids styles in attributes.
+        // The console's content security policy forbids inline styles.
         assert!(!text.contains(" style="), "{text}");
     }
 

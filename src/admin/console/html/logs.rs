@@ -1,11 +1,11 @@
-//! The live log of a workload. The script fills it in, since only an operator's key opens it.
+//! The live log pane for a workload. The script loads the log, because reading it requires an operator's key.
 
 use maud::{Markup, html};
 
 use crate::model::query::Query;
 
-/// The log for the placement `on` and the `service` of the page's query. `serving` are the nodes that run the workload
-/// now: the log starts again when they change, so that it follows a failover.
+/// Renders the log pane, filtered by the `on` and `service` query parameters. `serving` lists the nodes that currently
+/// run the workload. The log restarts when they change, so that it follows a failover.
 pub(super) fn pane(workload: &str, serving: &[&str], query: &Query) -> Markup {
     let address = query.only(&["on", "service"]).address(&format!("/logs/{workload}"));
     html! {

@@ -1,4 +1,4 @@
-//! Live media as HTML: the tables of the terminal, and the versions of all balancers as a timeline.
+//! The Media page: the same tables as in the terminal, plus a timeline of each balancer's table version.
 
 use maud::{Markup, html};
 use postroad_actors::media::status::AgentStatus;

@@ -1,4 +1,4 @@
-//! The form of an operation as HTML, and the buttons that lead to it.
+//! Renders the form for an operation, and the buttons that open it.
 
 use maud::{Markup, html};
 
@@ -11,13 +11,13 @@ use crate::{
     model::query::Query,
 };
 
-/// A button that opens the form of an operation for the subject `of`. It is a link, so it works without the script.
+/// A button that opens an operation's form for the subject `of`. It is a link, so it works without JavaScript.
 pub(super) fn button(label: &str, operation: &Operation, of: &str) -> Markup {
     let (path, query) = operation.form_of(of);
     html! { a href=(query.address(&path)) { (label) } }
 }
 
-/// `nodes` are those that its inputs offer. `query` may fill inputs in, by their ids.
+/// Renders the form. `nodes` are the choices for node inputs, and `query` can prefill inputs by ID.
 pub(in crate::console) fn render(form: &Form, nodes: &[String], query: &Query) -> Markup {
     let operation = form.operation;
     let (path, subject) = operation.form_of(&form.of);
@@ -48,7 +48,7 @@ pub(in crate::console) fn render(form: &Form, nodes: &[String], query: &Query) -
             }
             p.outcome role="status" {}
             p.buttons.steps {
-                // Enter in an input presses the first button, which is the harmless one.
+                // Pressing Enter in an input triggers the first button, so put the harmless button first.
                 @if let Some(preview) = &operation.preview {
                     button name="step" value="check" formnovalidate { (preview.label) }
                 }
@@ -101,17 +101,18 @@ fn field(input: &Input, values: &[&str], nodes: &[String]) -> Markup {
     }
 }
 
-/// The present values in their order, and then the other choices. A node that is down is among the present ones only.
+/// The current values in order, followed by the other choices. A node that is down only appears if it is a current
+/// value.
 fn present_first<'a>(values: &[&'a str], choices: &'a [String]) -> Vec<&'a str> {
     let others = choices.iter().map(String::as_str).filter(|choice| !values.contains(choice));
     values.iter().copied().chain(others).collect()
 }
 
-/// A browser sends the ticked nodes in the order of the list, which its buttons change.
+/// A reorderable list of nodes. The browser submits the checked nodes in list order.
 fn ordered_nodes(input: &Input, label: &str, values: &[&str], nodes: &[String]) -> Markup {
     html! {
         div role="group" aria-labelledby=(label) {
-            // Without it, a list without a tick would not be sent at all.
+            // Without this, a list with nothing checked would not be submitted at all.
             input type="hidden" name=(input.id) value="";
             ol.order {
                 @for node in present_first(values, nodes) {

@@ -1,4 +1,5 @@
-//! The overview as HTML: a picture of the fleet, workloads and links, what is wrong, and the nodes with their roles.
+//! The Overview page: a diagram of the cluster, its workloads and links, current problems, and the nodes and their
+//! roles.
 
 mod fleet;
 mod picture;
@@ -40,13 +41,14 @@ pub const PAGE: Page = Page {
     ..Page::EMPTY
 };
 
-/// Alerts of one code that are shown unfolded. More of them have a common cause, which they would push off the screen.
+/// How many alerts with the same code are shown expanded. More than this suggests a common cause, which they would push
+/// off the screen.
 const OF_ONE_CODE_SHOWN: usize = 3;
 
-/// The workloads and the links that the overview shows, the worst first. Their own pages have all.
+/// How many workloads and links the overview shows, worst first. Their own pages show all of them.
 const ROWS_SHOWN: usize = 8;
 
-/// The whole page. Workloads and links have their own sources, since every frame loads the overview.
+/// Renders the full page. Workloads and links are fetched separately, because every page's frame loads the overview.
 pub(crate) fn whole(
     overview: &Overview,
     workloads: Result<&[WorkloadStatus], &Failure>,
@@ -115,7 +117,7 @@ fn render(overview: &Overview, query: &Query) -> Markup {
     }
 }
 
-/// How many nodes of one role may still fail, if that is known.
+/// How many more nodes of a role may fail, if that is known.
 fn tolerated_losses(role: &str, count: Option<u64>) -> Markup {
     let count = count.map_or_else(|| "–".to_owned(), format::count);
     html! {

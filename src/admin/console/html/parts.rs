@@ -1,23 +1,23 @@
-//! What several pages are made of: links to actors, hidden inputs, a pager.
+//! HTML fragments shared by several pages: actor links, hidden inputs and a pager.
 
 use maud::{Markup, html};
 use postroad_host::output::format::count;
 
 use crate::model::query::Query;
 
-/// The address of an actor's page.
+/// The URL of an actor's page.
 pub(super) fn actor_address(path: &str, query: &Query) -> String {
     query.only(&["node"]).address(&format!("/actor/{path}"))
 }
 
-/// Links to the previous and the next `limit` rows of `found`, on a page that begins after `first` of them.
+/// Renders the previous and next links for a page that shows `limit` of `found` rows, starting at the offset `first`.
 pub(super) fn pager(first: usize, limit: usize, found: usize, query: &Query) -> Markup {
     let last = first.saturating_add(limit).min(found);
     let from = |first: usize| match query
         .with("from", &if first == 0 { String::new() } else { first.to_string() })
         .address("")
     {
-        // An empty address would keep the present query.
+        // An empty URL would keep the current query.
         address if address.is_empty() => "?".to_owned(),
         address => address,
     };
@@ -32,7 +32,7 @@ pub(super) fn pager(first: usize, limit: usize, found: usize, query: &Query) -> 
     }
 }
 
-/// Hidden inputs that keep the other filters of the query.
+/// Hidden inputs that preserve the query's other filters when a form is submitted.
 pub(super) fn carried(query: &Query, without: &[&str]) -> Markup {
     html! {
         @for (key, value) in query.pairs().filter(|(key, _)| !without.contains(key)) {

@@ -1,4 +1,4 @@
-//! A grid as HTML. All of its text goes through maud, which escapes it.
+//! Renders a grid as HTML. All text goes through maud, which escapes it.
 
 use maud::{Markup, html};
 
@@ -10,20 +10,20 @@ use crate::{
     model::query::Query,
 };
 
-/// The deepest indentation that the style sheet has.
+/// The deepest indentation level that the style sheet defines.
 const LEVEL_MAX: usize = 8;
 
-/// The grid under its title. Links keep what they need of the page's `query`.
+/// Renders a grid with its title. Links keep the relevant parts of the page's `query`.
 pub(super) fn section(grid: &Grid, query: &Query) -> Markup {
     html! { section { h2 { (parts(&grid.title, query)) } (body(grid, query)) } }
 }
 
-/// The same with an id, and with buttons beside the title.
+/// Like [`section`], with an element ID and with buttons next to the title.
 pub(super) fn section_with_buttons(id: &str, grid: &Grid, buttons: &Markup, query: &Query) -> Markup {
     html! { section id=(id) { div.offers { h2 { (parts(&grid.title, query)) } p { (buttons) } } (body(grid, query)) } }
 }
 
-/// The table and the lines, for a page that has its own title.
+/// Renders only the table and its notes, for a page that has its own title.
 pub(super) fn body(grid: &Grid, query: &Query) -> Markup {
     let has_rows = !grid.rows.is_empty();
     html! {
@@ -39,7 +39,7 @@ pub(super) fn body(grid: &Grid, query: &Query) -> Markup {
     }
 }
 
-/// The text of a cell, behind the dot of its state.
+/// Renders a cell's text, preceded by the dot for its state.
 pub(super) fn parts(cell: &Cell, query: &Query) -> Markup {
     html! {
         @if let Some(state) = cell.state { span class={ "dot " (state.class()) } {} }
@@ -138,7 +138,7 @@ fn part(part: &Part, query: &Query) -> Markup {
             return html! { a.toggle href=[address] aria-expanded=(open) aria-label=(label) { (text.trim()) } };
         }
     };
-    // The script's key `f` follows the link of this class.
+    // The `f` keyboard shortcut follows the link with this class.
     let is_trace = matches!(part.link, Some(Target::Trace(_)));
     html! {
         @if let Some(address) = address {

@@ -1,4 +1,4 @@
-//! The topology as HTML: the picture, and the same as a table.
+//! The Topology page: the diagram, and the same data as tables.
 
 use maud::{Markup, html};
 

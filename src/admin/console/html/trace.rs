@@ -1,4 +1,4 @@
-//! One request across nodes as HTML: the timeline, and the same as a table with every step.
+//! The Trace page: a timeline of one request across nodes, and a table of all its steps.
 
 use maud::{Markup, html};
 

@@ -1,4 +1,4 @@
-//! The pages Links, Addresses and Balancers as HTML: a heading with filters, the tables, and a pager.
+//! The Links, Addresses and Balancers pages. Each has a heading with filters, its tables, and a pager.
 
 use maud::{Markup, html};
 use postroad_host::output::format;
@@ -60,7 +60,7 @@ pub const BALANCERS: Page = Page {
 };
 
 fn links(page: &Links, query: &Query) -> Markup {
-    // A cause of one link is in its row.
+    // A cause that affects only one link is shown in that link's row.
     let shared: Vec<_> = page.causes.iter().filter(|cause| cause.links > 1).collect();
     let Excerpt { first, limit, found, .. } = page.excerpt;
     let add = button("Add a link", &catalog::ADD_LINK, "");

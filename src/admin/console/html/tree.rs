@@ -1,4 +1,5 @@
-//! The tree as HTML: a row an actor, drawn with the lines of a tree; a closed branch shows the worst status below it.
+//! The Tree page: a node's supervision tree with one row per actor. A collapsed branch shows the worst status inside
+//! it.
 
 use maud::{Markup, html};
 use postroad_host::output::format;
@@ -48,7 +49,7 @@ fn render(tree: &Tree, query: &Query) -> Markup {
     }
 }
 
-/// The names of all shown branches with children, to open them by a query.
+/// The paths of all visible branches that have children, as the query value that expands them.
 fn everything(tree: &Tree) -> String {
     let with_children = tree.branches.iter().filter(|branch| branch.children > 0).take(200);
     with_children.map(|branch| branch.path.as_str()).collect::<Vec<_>>().join(",")

@@ -1,4 +1,4 @@
-//! The latest update as HTML.
+//! The Updates page: the progress of the latest rolling update, and the buttons that control it.
 
 use maud::{Markup, html};
 use postroad_actors::update::status::UpdateStatus;
@@ -34,9 +34,9 @@ fn render(status: &UpdateStatus, query: &Query) -> Markup {
     section_with_buttons("update", &update::run(status), &buttons, query)
 }
 
-/// What can be done with a run in this state, whose nodes are in these phases.
+/// The operations available for a run in this state, given its nodes' phases.
 fn offered(state: RunState, phases: &[Phase]) -> &'static [Operation] {
-    // A node that has gone back after the end needs a new update.
+    // A node that rolled back after the run finished needs a new update.
     let can_continue = phases.iter().any(|phase| *phase != Phase::Done) && !phases.contains(&Phase::Failed);
     match state {
         RunState::Running => &[catalog::PAUSE_UPDATE, catalog::ABANDON_UPDATE],

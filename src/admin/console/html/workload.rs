@@ -1,6 +1,8 @@
-//! The workloads as HTML: the list of all, the page of one, and its rollouts.
+//! The workload pages: the list of workloads, the page for one workload, and its rollouts.
 //!
-//! - `detail`: the page of one workload; `buttons`: the operations that fit its state; `progress`: the one that runs
+//! - `detail`: the page for one workload
+//! - `buttons`: the operations available in its current state
+//! - `progress`: the operations in progress
 
 mod buttons;
 pub(in crate::console) mod detail;
@@ -37,7 +39,7 @@ pub const PAGE: Page = Page {
     ..Page::EMPTY
 };
 
-/// One answer is enough for the top of this page. The server asks for the other parts.
+/// The top of this page needs only one API response. The server fetches the other parts.
 pub(super) const DETAIL: Page = Page {
     path: "/workloads/NAME",
     name: "Workload",
@@ -62,7 +64,7 @@ fn grids(page: &WorkloadPage) -> Vec<Grid> {
     [workloads(page)].into_iter().chain(data(page)).chain(backups(page)).collect()
 }
 
-/// The script asks the hosts for the list, since only an operator may see it.
+/// A placeholder for the adoptable containers. The script loads the list, because only an operator may see it.
 fn adoptable() -> Markup {
     html! {
         section #adoptable {

@@ -1,4 +1,5 @@
-//! What `status` says of the cluster, as metrics: alert rules need to know which problem a node has, not only how many.
+//! Exports the cluster state from `status` as metrics. Alerting rules need to know which problems a node has, not just
+//! how many.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,7 +15,7 @@ use postroad_cluster::{
 };
 use postroad_host::output::metrics::Text;
 
-/// The part of a node's status that becomes metrics.
+/// The parts of a node's status that are exported as metrics.
 #[derive(Debug, Default)]
 pub struct Summary {
     pub problems: Vec<Problem>,
@@ -22,27 +23,28 @@ pub struct Summary {
     pub relay_names: BTreeMap<NodeId, String>,
     /// The open flows of this node, by link.
     pub link_flows: BTreeMap<String, u64>,
-    /// Known on control nodes.
+    /// Only available on control nodes.
     pub leadership: Option<Leadership>,
-    /// Known on control nodes that reach the leader.
+    /// Only available on control nodes that can reach the leader.
     pub replicas: BTreeMap<Name, ReplicaCounts>,
-    /// The current revision of each workload, and the state of its latest rollout. Known on control nodes.
+    /// Each workload's current revision and the state of its latest rollout. Only available on control nodes.
     pub revisions: BTreeMap<Name, (u32, Option<RolloutState>)>,
-    /// The copy that each workload's standby has. Known on control nodes that reach the leader.
+    /// The copy on each workload's standby. Only available on control nodes that can reach the leader.
     pub copies: BTreeMap<Name, CopyStatus>,
-    /// The age of each workload's last backup in seconds, and under an empty name the cluster's. Known on control nodes.
+    /// The age of each workload's last backup in seconds. The cluster's own backup has an empty name. Only available on
+    /// control nodes.
     #[doc(hidden)]
     pub backup_ages: BTreeMap<String, u64>,
 }
 
-/// A control node's place in the present Raft term.
+/// A control node's role in the current Raft term.
 #[derive(Clone, Copy, Debug)]
 pub struct Leadership {
     pub is_leader: bool,
     pub term: u64,
 }
 
-/// The replicas of a workload in the whole cluster.
+/// A workload's replica counts across the cluster.
 #[derive(Clone, Copy, Debug)]
 pub struct ReplicaCounts {
     pub running: usize,
@@ -55,7 +57,7 @@ impl ReplicaCounts {
         let wanted = match workload.state {
             WorkloadState::Running | WorkloadState::Degraded | WorkloadState::Down => workload.wanted,
             WorkloadState::Stopping | WorkloadState::Stopped => 0,
-            // A zero would claim an outage that nobody has seen.
+            // Exporting zero would report an outage that nobody observed.
             WorkloadState::Unknown => return None,
         };
         Some(Self { running: workload.replicas.len(), healthy: workload.serving().count(), wanted })
@@ -113,7 +115,7 @@ fn backup_ages(status: &Status) -> BTreeMap<String, u64> {
 }
 
 impl Summary {
-    /// The metrics in Prometheus' text format.
+    /// Renders the metrics in the Prometheus text format.
     pub fn text(&self) -> String {
         let mut text = Text::default();
         self.write_problems(&mut text);
@@ -143,7 +145,7 @@ impl Summary {
     }
 
     fn write_problems(&self, text: &mut Text) {
-        // Two problems may differ only in their message, and a page must not have a series twice.
+        // Deduplicate, because two problems may differ only in their message, and a scrape must not repeat a series.
         let series: BTreeSet<_> = self
             .problems
             .iter()

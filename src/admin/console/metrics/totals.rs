@@ -1,4 +1,5 @@
-//! Counters over things that come and go. A sum of the present ones would fall, which Prometheus takes for a restart.
+//! Monotonic counters for actors and circuits, which come and go. A sum over the live ones could decrease, which
+//! Prometheus would interpret as a counter reset.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -7,7 +8,7 @@ use postroad_runtime::inspect::ActorRow;
 
 use crate::model::node_stats::CircuitStats;
 
-/// What the actors of one behavior have done.
+/// The totals for all actors of one behavior.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct ActorCounts {
     pub(super) turns: u64,
@@ -15,27 +16,27 @@ pub(super) struct ActorCounts {
     pub(super) refused: u64,
 }
 
-/// One metric series that counts the moves of circuits to a peer. When its circuit ends, a later one continues it.
+/// One series that counts the moves of circuits to a peer. When its circuit closes, a later circuit reuses it.
 #[derive(Debug, Default)]
 pub(super) struct Slot {
-    /// The circuit that has it now, and its moves at the last scrape.
+    /// The circuit that currently uses the slot, and its move count at the last scrape.
     holder: Option<(u64, u64)>,
     pub(super) moves: u64,
 }
 
-/// What all scrapes so far have seen.
+/// The totals accumulated over all scrapes.
 #[derive(Debug, Default)]
 pub struct Totals {
     /// The counts at the last scrape, by path and behavior.
     last: BTreeMap<(Arc<str>, String), ActorCounts>,
     pub(super) behaviors: BTreeMap<String, ActorCounts>,
-    /// The series of each peer. A circuit's own number is no label, because it is random and would add series without
-    /// end.
+    /// The series of each peer. Circuit IDs are not used as labels, because they are random and would create an
+    /// unbounded number of series.
     pub(super) slots: BTreeMap<NodeId, Vec<Slot>>,
 }
 
 impl Totals {
-    /// Adds what has happened since the last call, whose figures must not be newer than these.
+    /// Adds the changes since the last call. The values must be at least as recent as those in the last call.
     pub(super) fn add(&mut self, rows: &[ActorRow], circuits: &[CircuitStats]) {
         self.add_actors(rows);
         self.add_circuits(circuits);
@@ -46,7 +47,7 @@ impl Totals {
         for row in rows {
             let key = (Arc::clone(&row.path), row.kind.to_string());
             let now = ActorCounts { turns: row.handled, restarts: row.restarts, refused: row.refused };
-            // One that has counted less is a new actor at the same path.
+            // A lower count means that this is a new actor at the same path.
             let is_same = |counts: &ActorCounts| {
                 counts.turns <= now.turns && counts.restarts <= now.restarts && counts.refused <= now.refused
             };
@@ -77,7 +78,7 @@ impl Totals {
                 None => slots.push(Slot { holder, moves }),
             }
         }
-        // A node never has this many peers at once, so most have left the cluster. Those without a circuit are dropped.
+        // A node never has this many peers at a time, so most have left the cluster. Drop the peers without a circuit.
         if self.slots.len() > CIRCUITS_MAX {
             self.slots.retain(|_, slots| slots.iter().any(|slot| slot.holder.is_some()));
         }

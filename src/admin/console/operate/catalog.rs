@@ -1,8 +1,10 @@
-//! The operations of the console. A browser can run no other command, and give no other argument.
+//! The catalog of console operations. It is an allowlist: a browser cannot run any other command or pass any other
+//! argument.
 
 use crate::model::query::Query;
 
-/// What an operation acts on. Its name is the first argument of the command, and `of` in the address of the form.
+/// What an operation acts on. The subject's name is the command's first argument, and the `of` parameter in the form's
+/// URL.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Subject {
     Workload,
@@ -21,56 +23,57 @@ impl Subject {
     }
 }
 
-/// The nodes that the inputs of a form offer.
+/// Which nodes a form's inputs offer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum NodeChoice {
     All,
     TakingWorkloads,
-    /// Those that may run the form's workload.
+    /// The nodes that may run the form's workload.
     Candidates,
-    /// The same without those that run it.
+    /// Like `Candidates`, excluding the nodes that currently run it.
     IdleCandidates,
-    /// The same as `Candidates`, and the node of its original.
+    /// Like `Candidates`, plus the node of the workload's original.
     CandidatesAndOriginal,
 }
 
-/// A command that changes nothing, and that a form offers beside its own.
+/// A read-only command that a form offers alongside its main command.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Preview {
-    /// The text of its button.
+    /// The button label.
     pub(crate) label: &'static str,
     pub(crate) command: &'static str,
-    /// The flags that it always has.
+    /// The flags that are always passed.
     pub(crate) flags: &'static [&'static str],
-    /// The fields of the form that it takes.
+    /// The form fields that are passed to it.
     pub(crate) fields: &'static [&'static str],
 }
 
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Operation {
-    /// Its path below `/do/`.
+    /// The form's path, relative to `/do/`.
     pub(crate) id: &'static str,
-    /// The heading of its form, which the subject's name follows.
+    /// The form's heading, which is followed by the subject's name.
     pub(crate) title: &'static str,
-    /// The text of the button that runs it.
+    /// The label of the submit button.
     pub(crate) verb: &'static str,
     pub(crate) command: &'static str,
-    /// The flags that it always has.
+    /// The flags that are always passed.
     pub(crate) flags: &'static [&'static str],
     pub(crate) subject: Subject,
-    /// The arguments that its form has, by their ids on the command line.
+    /// The form's fields, identified by their command-line argument IDs.
     pub(crate) fields: &'static [&'static str],
-    /// The fields that the form needs although the command can do without them.
+    /// The fields that the form requires even though they are optional for the command.
     pub(crate) needs: &'static [&'static str],
-    /// The form's own help for a field, where that of the command line speaks of repeating a flag.
+    /// Replacement help texts, for fields whose command-line help talks about repeating a flag.
     pub(crate) helps: &'static [(&'static str, &'static str)],
     pub(crate) nodes: NodeChoice,
-    /// What the form warns of. It is empty if nothing is lost, or if the command names the loss itself and asks.
+    /// The form's warning. It is empty if nothing is lost, or if the command describes the loss and asks for
+    /// confirmation.
     pub(crate) loss: &'static str,
     pub(crate) preview: Option<Preview>,
-    /// Whether its fields are a workload's options, which the form shows with their present values.
+    /// Whether the fields are workload options, which the form prefills with their current values.
     pub(crate) edits_workload: bool,
-    /// Whether it has ended only once the relay in its field `name` is ready.
+    /// Whether the operation only completes once the relay in its `name` field is ready.
     pub(crate) awaits_relay: bool,
 }
 
@@ -94,7 +97,7 @@ impl Operation {
         }
     }
 
-    /// The path and the query of its form for the subject `of`. Further pairs of the query fill in fields.
+    /// The path and query of the form for the subject `of`. Additional query parameters prefill fields.
     pub(crate) fn form_of(&self, of: &str) -> (String, Query) {
         (format!("/do/{}", self.id), Query::default().with("of", of))
     }
@@ -127,7 +130,7 @@ pub(crate) const ROLL_BACK: Operation = Operation {
     ..Operation::new("workload/rollback", "Roll back", "workload rollback", Subject::Workload)
 };
 
-/// After an automatic rollback, the same command only ends the alert.
+/// After an automatic rollback, the rollback command only clears the alert.
 pub(crate) const ACCEPT_ROLLBACK: Operation = Operation {
     verb: "Accept",
     ..Operation::new("workload/accept-rollback", "Accept the rollback of", "workload rollback", Subject::Workload)

@@ -1,22 +1,23 @@
-//! What the console and a command that it runs say to each other.
+//! The protocol between the console and a command that it runs.
 //!
-//! The console sets [`VARIABLE`], and writes an [`Introduction`] as the first line of the command's input. The command
-//! prints as it does for people. To ask, it prints a [`Question`], and reads the answer as the next line of its input.
+//! The console sets [`VARIABLE`], and writes an [`Introduction`] as the first line of the command's stdin. The command
+//! prints its normal human-readable output. To ask for confirmation, it prints a [`Question`] and reads the answer from
+//! the next line of stdin.
 
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-/// It has the id of the console's process, so that the command's own children do not take it for theirs.
+/// The environment variable that holds the console's process ID, so that the command's own children can ignore it.
 pub const VARIABLE: &str = "POSTROAD_RUN_BY_CONSOLE";
 
-/// Begins the line of a question. No other line can, since commands replace the control characters in what they read.
+/// The prefix of a question line. No other line can start with it, because commands sanitize control characters.
 const MARK: char = '\u{1e}';
 
-/// It has no `Debug`, because it may hold passwords.
+/// The first message to the command. It does not implement `Debug`, because it may contain passwords.
 #[derive(Default, Serialize, Deserialize)]
 pub struct Introduction {
-    /// The password that sudo has accepted on each target, since the command has no terminal on which to ask again.
+    /// The password that sudo accepted on each target, because the command has no terminal on which to prompt again.
     pub sudo_passwords: BTreeMap<String, Vec<u8>>,
 }
 
@@ -29,7 +30,7 @@ pub struct Question {
 }
 
 impl Question {
-    /// The line that the command prints, with its end.
+    /// The line that the command prints, including the newline.
     pub fn line(&self) -> String {
         format!("{MARK}{}\n", serde_json::json!(self))
     }

@@ -1,4 +1,4 @@
-//! The form of an operation for one subject, and the command that its values stand for.
+//! An operation's form for one subject, and the conversion of its submitted values into a command line.
 
 use std::collections::BTreeMap;
 
@@ -16,7 +16,7 @@ use crate::model::query::decode;
 /// The value of `--on` that empties a workload's list of nodes.
 const ANY_NODE: &str = "any";
 
-/// What a browser has sent. Unlike a query, it may repeat a key, and keeps empty values.
+/// The submitted form values. Unlike a `Query`, they may repeat a key, and empty values are kept.
 #[derive(Debug, Default)]
 pub(crate) struct Values(Vec<(String, String)>);
 
@@ -26,12 +26,12 @@ impl Values {
         Self(pairs.map(|(key, value)| (decode(key), decode(value).trim().to_owned())).collect())
     }
 
-    /// The first value of a key; empty if it is missing.
+    /// The first value of a key, or an empty string if the key is missing.
     pub(crate) fn get(&self, key: &str) -> &str {
         self.0.iter().find(|(known, _)| known == key).map_or("", |(_, value)| value)
     }
 
-    /// The values of an input, or nothing if the browser has left the input out.
+    /// The values of an input, or `None` if the browser did not submit it.
     fn of_input(&self, input: &Input) -> Option<Vec<String>> {
         let sent: Vec<&str> = self.0.iter().filter(|(key, _)| key == input.id).map(|(_, text)| text.as_str()).collect();
         let first = sent.first()?;
@@ -44,14 +44,14 @@ impl Values {
     }
 }
 
-/// The words of a command, without the program's name.
+/// A command's arguments, without the binary's name.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Words(pub(crate) Vec<String>);
 
 impl Words {
     /// Adds a flag with its value, as a person would type them.
     pub(crate) fn push_flag(&mut self, flag: &str, value: &str) {
-        // As a word of its own, such a value would be lost or taken for the next flag.
+        // As a separate word, this value would be lost or parsed as the next flag.
         if value.is_empty() || value.starts_with('-') {
             self.0.push(format!("--{flag}={value}"));
         } else {
@@ -59,7 +59,7 @@ impl Words {
         }
     }
 
-    /// Adds a positional argument, which must not be taken for a flag.
+    /// Adds a positional argument. Rejects values that would be parsed as a flag.
     pub(crate) fn push_positional(&mut self, value: &str) -> Result<(), Failure> {
         if value.starts_with('-') {
             return Err(Failure::usage(format!("{value:?} cannot begin with a hyphen")));
@@ -72,7 +72,7 @@ impl Words {
         Self(command.split(' ').map(str::to_owned).collect())
     }
 
-    /// The whole command, quoted for a shell.
+    /// The full command line, quoted for a shell.
     pub(crate) fn line(&self) -> String {
         let words: Vec<String> = self.0.iter().map(shell_word).collect();
         format!("postroad {}", words.join(" "))
@@ -85,13 +85,13 @@ pub(crate) struct Form {
     pub(crate) description: &'static Description,
     /// The subject's name, if it has one.
     pub(crate) of: String,
-    /// It differs once the subject has changed, so that a form from before is refused.
+    /// A value that changes whenever the subject does, so that a stale form is rejected.
     pub(crate) stamp: String,
-    /// The values that the subject has now, by the id of their input. Only the others go into the command.
+    /// The subject's current values, by input ID. Only changed values are passed to the command.
     pub(crate) present: BTreeMap<&'static str, Vec<String>>,
 }
 
-/// The values of a workload's options, as a form shows them.
+/// The current values of a workload's options, as shown in a form.
 pub(crate) fn present_values(spec: &WorkloadSpec, ids: &[&str]) -> BTreeMap<&'static str, Vec<String>> {
     let mut present = BTreeMap::new();
     for field in TABLE.iter().filter(|field| ids.contains(&field.flag)) {
@@ -137,7 +137,7 @@ impl Form {
         };
         match self.present.get(input.id) {
             Some(present) if present == given => return Ok(()),
-            // `--on` adds to the list, so the list is emptied first to get the form's order.
+            // `--on` appends to the list, so clear the list first to get the form's order.
             Some(_) if input.kind == InputKind::Nodes => words.push_flag(flag, ANY_NODE),
             Some(_) if given.is_empty() => words.push_flag(flag, ""),
             _ => {}
@@ -152,7 +152,7 @@ impl Form {
         Ok(())
     }
 
-    /// Refuses values that were filled in for an earlier state of the subject.
+    /// Rejects values that were entered for an earlier state of the subject.
     pub(crate) fn check_stamp(&self, values: &Values) -> Result<(), Failure> {
         if values.get("stamp") == self.stamp {
             return Ok(());

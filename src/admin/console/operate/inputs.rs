@@ -1,5 +1,5 @@
-//! The inputs of each form, as the command line defines them. The options of workloads and links reach it from their
-//! tables, so a form has the same choices and the same help as its command.
+//! Derives each form's inputs from the command-line definition, which includes the option tables of workloads and
+//! links. A form therefore has the same choices and help texts as its command.
 
 use std::{collections::BTreeMap, sync::OnceLock, thread};
 
@@ -8,16 +8,17 @@ use postroad_host::output::errors::Failure;
 
 use super::catalog::{OPERATIONS, Operation};
 
-/// Makes the definition of the command line, which only the program's top knows.
+/// Builds the command-line definition. It is injected because only the top-level crate knows it.
 static COMMAND_LINE: OnceLock<fn() -> Command> = OnceLock::new();
 
-/// By the id of the operation. It is filled for the first form, so a console that nobody operates holds none of it.
+/// The descriptions by operation ID. They are built for the first form, so a read-only console uses no memory for them.
 static DESCRIPTIONS: OnceLock<BTreeMap<&'static str, Description>> = OnceLock::new();
 
-/// That of a main thread, on which the definition is otherwise made. Without optimization it overflows a smaller one.
+/// The stack size of a main thread, where the definition is normally built. Unoptimized builds overflow a smaller
+/// stack.
 const STACK_BYTES: usize = 8 << 20;
 
-/// What the command line says about an operation.
+/// An operation's description and inputs, taken from the command-line definition.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Description {
     pub(crate) about: String,
@@ -27,7 +28,7 @@ pub(crate) struct Description {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Input {
     pub(crate) id: &'static str,
-    /// Nothing for a positional argument.
+    /// `None` for a positional argument.
     pub(crate) flag: Option<String>,
     pub(crate) value_name: String,
     pub(crate) help: String,
@@ -42,13 +43,13 @@ pub(crate) enum InputKind {
     Switch,
     Choice(Vec<String>),
     Node,
-    /// Nodes in an order.
+    /// An ordered list of nodes.
     Nodes,
-    /// Values with spaces between them.
+    /// Space-separated values.
     Words,
 }
 
-/// Tells the console that this program has the commands of Postroad. Until then, it runs none.
+/// Registers Postroad's command line with the console. Until this is called, the console runs no commands.
 pub fn describe_commands_by(command_line: fn() -> Command) {
     COMMAND_LINE.get_or_init(|| command_line);
 }
@@ -99,7 +100,7 @@ fn find_flag<'a>(command: &'a Command, flag: &str) -> Option<&'a Arg> {
 }
 
 fn description(operation: &Operation, command: &Command) -> Description {
-    // A flag that the operation always has says best what it does.
+    // If the operation always passes a flag, that flag's help describes it best.
     let of_flag = operation.flags.first().and_then(|flag| find_flag(command, flag)?.get_help());
     let about = of_flag.or(command.get_about()).map(ToString::to_string).unwrap_or_default();
     let mut inputs = Vec::new();
@@ -139,7 +140,7 @@ fn kind(argument: &Arg, value_name: &str) -> InputKind {
     }
 }
 
-/// The commands, flags and arguments that the operations name and this command line lacks.
+/// The commands, flags and arguments that operations refer to but that this command line does not define.
 pub fn missing_arguments(root: &Command) -> Vec<String> {
     let mut missing = Vec::new();
     for operation in OPERATIONS {

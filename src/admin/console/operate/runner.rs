@@ -1,5 +1,5 @@
-//! Runs a command of this program as a process, and passes its lines and its questions on. As a process, the command
-//! is exactly that of the command line, and cannot hold up or crash the node.
+//! Runs a `postroad` command as a subprocess, and relays its output and prompts to the browser. As a separate process,
+//! it behaves exactly as it does on the command line, and cannot block or crash the node.
 
 use std::{
     collections::BTreeMap,
@@ -36,25 +36,26 @@ use super::{
     inputs::check_program,
 };
 
-/// The commands that run at a time: a few operators, each with a log and a form. Each is a process of some megabytes.
+/// The maximum number of concurrent commands, which allows a log and a form for each of a few operators. Each process
+/// uses a few megabytes.
 const PROCESSES_MAX: usize = 16;
 
-/// A longer line is passed on in parts.
+/// Longer lines are split.
 const LINE_BYTES_MAX: u64 = 16 << 10;
 
-/// How long a question waits. What it says gets old, so no answer counts as a refusal.
+/// How long a prompt waits for an answer. Its information goes stale, so a timeout counts as declining.
 const ANSWER_TIMEOUT: Duration = Duration::from_mins(10);
 
-/// How long a browser may leave its lines unread before the command goes on without it.
+/// How long a browser may leave output unread before the command continues without it.
 const BROWSER_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// How long the rest of the output is awaited once the command has ended. ssh's shared connection may hold it open.
+/// How long to wait for remaining output after the command exits. ssh's shared connection may keep the stream open.
 const LAST_LINE_TIMEOUT: Duration = Duration::from_millis(200);
 
-/// How long a command may take whose result is part of a page.
+/// The timeout for a command whose result is part of a page.
 const RESULT_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// What the browser learns of a command, as one line of JSON each.
+/// An event from a running command, sent to the browser as one line of JSON.
 #[derive(Debug, Serialize)]
 #[serde(rename_all = "kebab-case")]
 pub(crate) enum Event {
@@ -64,7 +65,7 @@ pub(crate) enum Event {
         text: String,
         word: String,
     },
-    /// What is awaited after the command.
+    /// What the operation is still waiting for after the command has exited.
     Waiting(String),
     Ended {
         is_done: bool,
@@ -75,20 +76,20 @@ pub(crate) enum Event {
 /// Runs the commands of one console.
 #[derive(Debug)]
 pub(crate) struct Runner {
-    /// The flags by which a command reaches the console's cluster.
+    /// The flags that point a command at the console's cluster.
     flags: Vec<OsString>,
     places: Arc<Semaphore>,
     last_question: AtomicU64,
-    /// The open questions, each with the operator who may answer it.
+    /// The pending prompts, each with the operator who may answer it.
     questions: Mutex<BTreeMap<u64, (Name, oneshot::Sender<String>)>>,
 }
 
-/// A command that has started. It is killed when this is dropped.
+/// A running command, which is killed on drop.
 pub(crate) struct Process {
     child: Child,
-    /// Its input, and both its outputs in their order.
+    /// The command's stdin, and its interleaved stdout and stderr.
     stream: BufReader<UnixStream>,
-    /// The part of a line that was read so far.
+    /// The partial line read so far.
     line: Vec<u8>,
     _place: OwnedSemaphorePermit,
 }
@@ -119,7 +120,7 @@ impl Runner {
         let theirs = OwnedFd::from(theirs);
         let mut command = Command::new(OWN_PROGRAM);
         command.arg0("postroad").args(&self.flags).args(&words.0).kill_on_drop(true);
-        // The flags alone say where requests go.
+        // Only the flags may determine where requests go.
         command.env(dialogue::VARIABLE, std::process::id().to_string()).env_remove("POSTROAD_CONTEXT");
         let child = command.stdin(theirs.try_clone()?).stdout(theirs.try_clone()?).stderr(theirs).spawn()?;
         ours.set_nonblocking(true)?;
@@ -130,12 +131,12 @@ impl Runner {
         Ok((child, stream))
     }
 
-    /// The result of a command that only reads.
+    /// Runs a read-only command and returns its JSON result.
     pub(crate) async fn result(&self, mut words: Words) -> Result<Output, Failure> {
         words.0.push("--json".to_owned());
         let mut process = self.start(&words).await?;
         let read = async {
-            // The result is the last line, after any progress.
+            // The result is the last line, after any progress output.
             let mut last = String::new();
             while let Some(line) = process.next_line(envelope::BYTES_MAX as u64).await {
                 last = line;
@@ -146,14 +147,14 @@ impl Runner {
         envelope::parse(200, timeout(RESULT_TIMEOUT, read).await.map_err(late)?.as_bytes())
     }
 
-    /// Passes a command's lines and questions on until it ends, and returns its exit status. The command goes on if the
-    /// browser leaves, because some have steps of their own after the cluster's.
+    /// Relays a command's output and prompts until it exits, and returns its exit status. The command keeps running if
+    /// the browser disconnects, because some commands have more steps after the cluster's part is done.
     pub(crate) async fn follow(&self, mut process: Process, by: &Name, events: &mpsc::Sender<Event>) -> Option<i32> {
         let mut is_read = true;
         while let Some(line) = process.next_line(LINE_BYTES_MAX).await {
             if let Some(question) = Question::parse(&line) {
                 let answer = self.ask(question, by, events).await.unwrap_or_default();
-                // A command that has ended meanwhile says so by its exit status.
+                // If the command has exited in the meantime, its exit status reports that.
                 let _ = process.stream.write_all(format!("{answer}\n").as_bytes()).await;
             } else if is_read {
                 let event = Event::Line(plain_line(&line).into_owned());
@@ -180,11 +181,11 @@ impl Runner {
         answer.ok()?
     }
 
-    /// Gives a command the answer to its question.
+    /// Delivers the answer to a command's prompt.
     pub(crate) fn answer(&self, id: u64, by: &Name, answer: &str) -> Result<(), Failure> {
         let mut questions = lock(&self.questions);
         let is_theirs = questions.get(&id).is_some_and(|(asked, _)| asked == by);
-        // One line only, so that it cannot answer the next question too.
+        // Only take one line, so that it cannot also answer the next prompt.
         let line = answer.lines().next().unwrap_or_default().to_owned();
         if is_theirs
             && let Some((_, sender)) = questions.remove(&id)
@@ -197,7 +198,7 @@ impl Runner {
 }
 
 impl Process {
-    /// Passes the lines of a command on that never ends by itself, until the browser leaves.
+    /// Relays the output of a command that runs indefinitely, until the browser disconnects.
     pub(crate) async fn relay_lines(mut self, events: &mpsc::Sender<Event>) {
         let relayed = async {
             while let Some(line) = self.next_line(LINE_BYTES_MAX).await {
@@ -213,11 +214,11 @@ impl Process {
         }
     }
 
-    /// The next line without its end, or nothing once the command has ended and all was read.
+    /// Reads the next line without its newline. Returns `None` once the command has exited and all output was read.
     async fn next_line(&mut self, bytes_max: u64) -> Option<String> {
         let mut limited = (&mut self.stream).take(bytes_max);
         let mut reading = Box::pin(limited.read_until(b'\n', &mut self.line));
-        // After an error or the timeout, what was read before is still in `line`.
+        // After an error or a timeout, the bytes read so far are still in `line`.
         tokio::select! {
             biased;
             _ = &mut reading => {}

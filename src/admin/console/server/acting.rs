@@ -1,4 +1,4 @@
-//! The forms of the page Act: each action is checked, written to the audit, and then carried out.
+//! Handles the forms of the Act page. Each action is validated, recorded in the audit log, and then executed.
 
 use axum::{
     body::{Body, to_bytes},
@@ -16,17 +16,17 @@ use crate::{
     model::query::Query,
 };
 
-/// The largest form that is read.
+/// The maximum size of a form body.
 pub(super) const FORM_BYTES_MAX: usize = 16 << 10;
 
 impl NodeSide {
-    /// Runs the action of a form, writes it to the audit, and shows its result.
+    /// Runs a form's action, records it in the audit log, and shows the result.
     pub(super) async fn act(&self, ours: bool, body: Body) -> Response {
         let outcome = Box::pin(self.acted(ours, body)).await;
         let wrong = outcome.as_ref().is_err_and(|failure| failure.code == "TOKEN_WRONG");
         let outcome = if wrong { self.authenticator.wait().await.and(outcome) } else { outcome };
         match outcome {
-            // Shown on a page of its own, so that a reload does not repeat the action.
+            // Redirect, so that reloading the page does not repeat the action.
             Ok(()) => {
                 let mut response = plain(StatusCode::SEE_OTHER, "text/plain", "done");
                 response.headers_mut().insert(header::LOCATION, HeaderValue::from_static("/act"));
@@ -60,7 +60,7 @@ impl NodeSide {
         let wanted = self.actions.wanted(&Query::parse(&String::from_utf8_lossy(&body)))?;
         let ActionRequest { action: requested, by, reason } = wanted;
         let action = requested.describe();
-        // The cluster's audit comes first: an action that cannot be recorded is not done.
+        // Write the cluster's audit entry first. An action that cannot be recorded must not run.
         let acted = match self.api.note(&by, &action, &reason).await {
             Ok(()) => self.api.act(requested.method(), &requested.path(), requested.body(), by.as_str()).await,
             Err(failure) => Err(failure),

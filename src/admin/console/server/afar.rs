@@ -15,21 +15,22 @@ use crate::console::{
     sessions::{hash, new_secret},
 };
 
-/// Each needs an ssh session. sshd allows ten on one login, and the commands share that login.
+/// The maximum number of concurrent requests. Each needs an ssh session. sshd allows ten per login, and the commands
+/// share that login.
 const REQUESTS_MAX: usize = 4;
 
-/// What such a console is made of.
+/// The configuration of a console on an operator's machine.
 pub struct Afar {
     pub client: Client,
-    /// The flags by which a command reaches the same hosts.
+    /// The flags that point a command at the same hosts.
     pub flags: Vec<OsString>,
     pub user: Name,
-    /// Where the node's own console is passed through.
+    /// The URL at which the node's own console is forwarded.
     pub node_url: String,
 }
 
 impl Afar {
-    /// Returns the key by which a browser operates, and the work of serving. The key is valid while that work runs.
+    /// Returns the key that authorizes a browser, and the future that runs the server. The key is valid while it runs.
     pub fn serve(self, listener: TcpListener) -> (String, impl Future<Output = io::Result<()>>) {
         let Self { client, flags, user, node_url } = self;
         let key = new_secret();

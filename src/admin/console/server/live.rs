@@ -1,4 +1,4 @@
-//! The stream of server-sent events that updates an open page.
+//! Live page updates, sent to the browser as server-sent events.
 
 use std::{convert::Infallible, sync::Arc, time::Duration};
 
@@ -19,21 +19,21 @@ use tokio::{
 use super::{Console, plain};
 use crate::{console::html, model::query::Query};
 
-/// The maximum number of open pages that are updated. Each costs at most one page a second.
+/// The maximum number of pages that receive live updates. Each costs at most one render per second.
 pub(super) const FOLLOWED_MAX: usize = 24;
 
-/// How often an open page is rendered.
+/// The minimum interval between renders of an open page.
 const FOLLOW_EVERY: Duration = Duration::from_secs(1);
 
-/// The pause after rendering, as a multiple of the time that it took: three browsers use at most a fiftieth of one
-/// processor, until a page takes longer than 20 ms and [`FOLLOW_EVERY_MAX`] applies.
+/// The delay after a render, as a multiple of the render time. This limits three browsers to 2% of one core, until a
+/// render takes longer than 20 ms and [`FOLLOW_EVERY_MAX`] applies.
 const FOLLOW_RESTS: u32 = 150;
 
-/// The longest pause, so that the pages of a slow node are updated too.
+/// The maximum delay, so that pages on a slow node are still updated.
 const FOLLOW_EVERY_MAX: Duration = Duration::from_secs(3);
 
 impl Console {
-    /// Sends the content of a page whenever it has changed, until the browser disconnects.
+    /// Streams a page's content whenever it changes, until the browser disconnects.
     pub(super) fn follow(self, path: String, query: Query) -> Response {
         let Ok(permit) = Arc::clone(&self.followed).try_acquire_owned() else {
             let failure = Failure::refused("CONSOLE_FULL", format!("{FOLLOWED_MAX} pages are open already"));
@@ -49,13 +49,13 @@ impl Console {
     }
 }
 
-/// An open page.
+/// The state of one open page's stream.
 struct Following {
     console: Console,
     path: String,
     query: Query,
     last: String,
-    /// The pause before the page is rendered again.
+    /// The delay before the next render.
     rest: Duration,
     _permit: OwnedSemaphorePermit,
 }
@@ -71,18 +71,19 @@ impl Following {
             return unchanged();
         }
         self.last.clone_from(&inner);
-        // As a JSON string, since a line break would end the event.
+        // Encode it as a JSON string, because a line break would end the event.
         let event = Event::default().event("page");
         event.json_data(inner).unwrap_or_else(|_| unchanged())
     }
 }
 
-/// Says that the page is still current. A browser drops an event without data, and would take the page for stale.
+/// A heartbeat event that means the page is unchanged. It needs data, because a browser drops empty events and would
+/// then consider the page stale.
 fn unchanged() -> Event {
     Event::default().event("same").data("null")
 }
 
-/// The pause after a page that took `took` to render.
+/// The delay after a render that took `took`.
 fn rest_after(took: Duration) -> Duration {
     took.saturating_mul(FOLLOW_RESTS).clamp(FOLLOW_EVERY, FOLLOW_EVERY_MAX)
 }

@@ -1,7 +1,8 @@
-//! What operators ask of the console: operations, answers to their questions, logs, and what could be adopted.
+//! Handles the requests that only operators may make: running operations, answering their prompts, reading logs, and
+//! listing adoptable containers.
 //!
-//! Each is a POST, so that the browser names its origin. The script adds the operator's key to it, and there is no cookie:
-//! a browser would send that to every port of the machine.
+//! Each request is a POST, so that the browser sends its origin. The script adds the operator's key to the request. No
+//! cookie is used, because a browser would send it to every port on the machine.
 
 use std::{convert::Infallible, time::Duration};
 
@@ -38,27 +39,27 @@ use crate::{
     model::{overview::Overview, query::Query},
 };
 
-/// The events that wait for a browser. The command waits while it is full.
+/// The capacity of the event queue for a browser. The command blocks while it is full.
 const EVENTS_MAX: usize = 256;
 
-/// How long an operation is followed. It is more than the largest move of data should take, and the cluster goes on.
+/// How long an operation is followed. The largest data move should take less, and the cluster continues regardless.
 const FOLLOW_TIMEOUT: Duration = Duration::from_hours(12);
 
-/// How long a new relay is awaited: as long as its invitation is valid.
+/// How long to wait for a new relay. This matches the lifetime of its join token.
 const RELAY_TIMEOUT: Duration = Duration::from_hours(1);
 
 const RELAY_CHECK_EVERY: Duration = Duration::from_secs(1);
 
-/// The lines of each node with which a log begins.
+/// How many existing lines a log shows for each node.
 const LOG_LINES: &str = "1000";
 
-/// Whether a POST to this path is an operator's request.
+/// Whether this module handles a POST to this path.
 pub(super) fn takes(path: &str) -> bool {
     let is_known = matches!(path, "/operator" | "/answer" | "/adoptable");
     is_known || path.starts_with("/logs/") || operation_at(path).is_some()
 }
 
-/// It is never 401, at which a browser would ask for a password.
+/// Builds an error response. It never uses 401, which would make the browser prompt for a password.
 pub(super) fn refusal(failure: &Failure) -> Response {
     let status = match &*failure.code {
         "TOKEN_MISSING" | "TOKEN_WRONG" | "CROSS_SITE" => StatusCode::FORBIDDEN,
@@ -72,7 +73,7 @@ fn data(value: &Value) -> Response {
     plain(StatusCode::OK, "application/json", json!({ "data": value }).to_string())
 }
 
-/// Runs `work` beside the request, and answers with its events as they come.
+/// Spawns `work`, and streams its events as the response.
 fn events_of<F: Future<Output = ()> + Send + 'static>(work: impl FnOnce(mpsc::Sender<Event>) -> F) -> Response {
     let (sender, mut events) = mpsc::channel(EVENTS_MAX);
     tokio::spawn(work(sender));
@@ -83,7 +84,7 @@ fn events_of<F: Future<Output = ()> + Send + 'static>(work: impl FnOnce(mpsc::Se
 }
 
 impl Console {
-    /// The page with the form of an operation. Readers get it too, since it shows the command that does the same.
+    /// The page with an operation's form. Read-only users can view it too, because it shows the equivalent command.
     pub(super) async fn form_page(&self, operation: &'static Operation, path: &str, query: &Query) -> Response {
         let _permit = self.answered.acquire().await;
         let overview: Option<Overview> = self.source.model("/api/console/overview").await.ok();
@@ -99,7 +100,7 @@ impl Console {
         plain(status, "text/html; charset=utf-8", page.into_string())
     }
 
-    /// Answers a request that [`takes`] has accepted. `ours` says whether a page of this console has sent it.
+    /// Handles a request that [`takes`] accepted. `ours` is true if it came from one of this console's pages.
     pub(super) async fn operate(
         self,
         ours: bool,
@@ -115,7 +116,8 @@ impl Console {
         let authorization = authorization.to_owned();
         let path = path.to_owned();
         let query = query.clone();
-        // A request is dropped when its browser leaves. The audit would then name a command that has never started.
+        // Spawn a task, because the handler is dropped if the browser disconnects. The audit log would then list a
+        // command that never started.
         let work = tokio::spawn(async move { Box::pin(self.operated(&authorization, &path, &query, body)).await });
         let answer = work.await.unwrap_or_else(|_| Err(Failure::failed("NO_RUNTIME", "the request was interrupted")));
         answer.unwrap_or_else(|failure| refusal(&failure))
@@ -134,7 +136,7 @@ impl Console {
             return Ok(data(&json!({ "command": form.command(&values)?.line() })));
         }
         let operator = self.source.operator(authorization).await;
-        // Every page asks this, so being a reader is no error.
+        // Every page makes this request, so it is not an error if the user is not an operator.
         if path == "/operator" {
             return Ok(data(&json!({ "operator": operator.ok() })));
         }
@@ -153,7 +155,7 @@ impl Console {
         }
         let table = match self.runner.result(Words::of_command("workload list --adoptable")).await {
             Ok(found) => html::adoptable::render(&read(&found)?, &found.warnings),
-            // A fleet without containers is no error of the request.
+            // A cluster without containers is not an error.
             Err(failure) => maud::html! { p.empty { "None is known: " (failure.message) } },
         };
         Ok(plain(StatusCode::OK, "text/html; charset=utf-8", table.into_string()))
@@ -172,7 +174,7 @@ impl Console {
         Ok(events_of(|events| async move { process.relay_lines(&events).await }))
     }
 
-    /// Runs the command of a form, or the one that previews it.
+    /// Runs a form's command or its preview command.
     async fn run(self, operator: Name, form: &Form, values: &Values) -> Result<Response, Failure> {
         form.check_stamp(values)?;
         let operation = form.operation;
@@ -197,7 +199,7 @@ impl Console {
                         Some(relay) if status == Some(0) => self.await_relay(&relay, &events).await,
                         _ => ending(status),
                     };
-                    // The browser may have left.
+                    // The browser may have disconnected.
                     let _ = events.send(ended).await;
                 }))
             }
@@ -209,8 +211,8 @@ impl Console {
         timeout(FOLLOW_TIMEOUT, self.runner.follow(process, operator, events)).await.ok()?
     }
 
-    /// On a node, has the cluster's audit name the operator before anything is done. A command over ssh names its user
-    /// itself.
+    /// On a node, records the operator in the cluster's audit log before anything runs. A command over ssh reports its
+    /// own user.
     async fn audit_first(&self, by: &Name, operation: &Operation, words: &Words) -> Result<ConsoleAuditEntry, Failure> {
         let entry = ConsoleAuditEntry {
             at: now(),
@@ -238,7 +240,7 @@ impl Console {
         }
     }
 
-    /// Tells the browser how far a new relay has come, until it is ready.
+    /// Reports a new relay's progress to the browser until the relay is ready.
     async fn await_relay(&self, name: &str, events: &mpsc::Sender<Event>) -> Event {
         let watched = async {
             while let Some(waiting) = self.relay_obstacle(name).await {

@@ -1,4 +1,4 @@
-//! The overview, which needs the workloads and the links beside its own model.
+//! Assembles the Overview page, which needs the workloads and links in addition to its own model.
 
 use maud::Markup;
 use postroad_actors::workload::status::WorkloadStatus;

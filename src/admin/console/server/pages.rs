@@ -1,4 +1,4 @@
-//! What the console answers to readers: a page as HTML or JSON, a recording, and the metrics.
+//! Handles read-only requests: pages as HTML or JSON, recordings, and metrics.
 
 use std::time::Duration;
 
@@ -25,16 +25,16 @@ use crate::{
     model::{overview::Overview, query::Query},
 };
 
-/// The parts of the API that readers of the console may use: its pages, and the servers of routes.
+/// The API paths that console readers may use: the console's pages, and the servers of each route.
 const OPEN_API: &[&str] = &["/api/console/", "/api/health/routes"];
 
-/// The node's log is for commands. Every user of the host may read the console, but not the journal.
+/// The node's log is only for commands. Every user on the host may read the console, but not the journal.
 const CLOSED_API: &str = "/api/console/log";
 
-/// How long a page waits for one of its parts. It is needed most when nodes do not answer.
+/// How long a page waits for one of its parts. The console is needed most when nodes are not responding.
 const PART_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The path of the API for a request at `path`.
+/// Maps a console path to its API path.
 fn source(path: &str) -> Result<String, Failure> {
     let page = html::page_at(path).is_some_and(|page| page.html.is_some());
     if page || path.starts_with("/recording/") {
@@ -48,7 +48,7 @@ fn source(path: &str) -> Result<String, Failure> {
         .hint(format!("Its pages are {} and /metrics", pages.join(", "))))
 }
 
-/// Whether the answer at `path`, or its stream of updates, has the output of a workload, which only operators may read.
+/// Whether the response at `path`, or its update stream, contains workload output, which only operators may read.
 pub(super) fn shows_output(path: &str) -> bool {
     let page = path.strip_prefix("/live").unwrap_or(path);
     source(page).is_ok_and(|source| is_for_operators(&Query::default().address(&source)))
@@ -71,7 +71,7 @@ impl Console {
         }
     }
 
-    /// The page at an address, and the frame around it. A failure is shown as a page too.
+    /// Renders a page and its frame. Errors are rendered as pages too.
     pub(super) async fn make(&self, path: &str, query: &Query) -> Made {
         let _permit = self.answered.acquire().await;
         let overview = self.source.get("/api/console/overview").await;
@@ -100,13 +100,13 @@ impl Console {
         Made { title, frame, main, status }
     }
 
-    /// A model for a page that has several. It is given up early, so that the rest of the page is shown.
+    /// Fetches one of a page's models. It has a short timeout, so that the rest of the page is still shown.
     pub(super) async fn part<T: DeserializeOwned>(&self, address: &str) -> Result<T, Failure> {
         let answer = timeout(PART_TIMEOUT, self.source.model(address)).await;
         answer.map_err(|_| Failure::unreachable("no control node has answered in time"))?
     }
 
-    /// The page of the audit, with the actions that take a token.
+    /// Renders the Act page: the audit log, and the actions that require a token.
     async fn forms(&self, overview: Option<&Overview>, query: &Query) -> Markup {
         let audit = self.source.model("/api/console/audit").await.ok();
         let node = match &self.source {
@@ -141,7 +141,7 @@ impl Console {
         }
     }
 
-    /// A file for `simulations replay`.
+    /// Downloads a recording for `simulations replay`.
     pub(super) async fn recording(&self, path: &str, query: &Query) -> Response {
         match self.ask(path, query).await {
             Ok(output) => {
@@ -161,7 +161,7 @@ impl Console {
 
 impl NodeSide {
     pub(super) async fn metrics(&self) -> String {
-        // Taken first, so that two scrapers add their figures in the order of time.
+        // Take the lock first, so that concurrent scrapes add their values in chronological order.
         let mut totals = self.totals.lock().await;
         let (stats, rows) = self.api.stats().await;
         let (verdicts, probes) = self.api.servers();
@@ -176,7 +176,7 @@ impl NodeSide {
     }
 }
 
-/// The page at a path from the API's answer; as JSON if it has no HTML.
+/// Renders a page from the API response, or shows the JSON if the page has no HTML renderer.
 pub(super) fn render(path: &str, query: &Query, output: &Output) -> Result<(String, Markup), Failure> {
     if let Some(render) = html::page_at(path).and_then(|page| page.html) {
         return render(output, query);

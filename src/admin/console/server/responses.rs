@@ -1,4 +1,4 @@
-//! The simple kinds of responses.
+//! Helpers for simple HTTP responses: plain bodies, redirects and static files.
 
 use axum::{
     body::Body,
@@ -10,7 +10,7 @@ pub fn plain(status: StatusCode, kind: &'static str, body: impl Into<Body>) -> R
     (status, [(header::CONTENT_TYPE, HeaderValue::from_static(kind))], body.into()).into_response()
 }
 
-/// Redirects the browser to another address.
+/// Redirects the browser to another URL.
 pub(super) fn to(address: &str) -> Response {
     let mut response = plain(StatusCode::SEE_OTHER, "text/plain", "elsewhere");
     if let Ok(address) = HeaderValue::from_str(address) {
@@ -19,7 +19,7 @@ pub(super) fn to(address: &str) -> Response {
     response
 }
 
-/// A file of the console itself, which a browser may keep for a minute.
+/// Serves one of the console's static files, which a browser may cache for a minute.
 pub(super) fn kept(kind: &'static str, body: &'static str) -> Response {
     let mut response = plain(StatusCode::OK, kind, body);
     response.headers_mut().insert(header::CACHE_CONTROL, HeaderValue::from_static("max-age=60"));

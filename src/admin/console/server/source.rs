@@ -1,5 +1,6 @@
-//! Where a console gets its answers, and how it knows an operator. A node asks itself. On an operator's machine, the
-//! console asks the hosts over ssh as a command does, so it outlives any of them, and runs no script of theirs.
+//! The console's data source and operator authentication. On a node, the console calls the node's own API. On an
+//! operator's machine, it queries the hosts over ssh like any command, so it survives the loss of any host and runs no
+//! JavaScript from them.
 
 use std::{net::SocketAddr, sync::Arc};
 
@@ -37,7 +38,7 @@ pub(super) enum Source {
 
 pub(super) struct NodeSide {
     pub(super) api: ConsoleApi,
-    /// The files for actions, and whether the page Act allows them.
+    /// The token and audit files. `may_act` controls whether the Act page allows actions.
     pub(super) actions: ActionFiles,
     pub(super) may_act: bool,
     pub(super) authenticator: Authenticator,
@@ -46,11 +47,11 @@ pub(super) struct NodeSide {
 
 pub(super) struct AfarSide {
     pub(super) client: Client,
-    /// Held during a request.
+    /// Limits the number of concurrent requests.
     pub(super) requests: Semaphore,
     pub(super) user: Name,
     pub(super) key_hash: String,
-    /// Where the node's own console is passed through, for its metrics and its page Act.
+    /// The URL at which the node's own console is forwarded, for its metrics and its Act page.
     pub(super) node_url: String,
 }
 
@@ -61,7 +62,7 @@ impl AfarSide {
 }
 
 impl Source {
-    /// The page at a path of the API, with its query.
+    /// Fetches the page at an API path, which may include a query.
     pub(super) async fn get(&self, address: &str) -> Result<Output, Failure> {
         match self {
             Self::Node(node) => node.api.get(address).await,
@@ -72,12 +73,12 @@ impl Source {
         }
     }
 
-    /// The model at that address.
+    /// Fetches and deserializes a page's model.
     pub(super) async fn model<T: DeserializeOwned>(&self, address: &str) -> Result<T, Failure> {
         read(&self.get(address).await?)
     }
 
-    /// The same page as a response in JSON, for a client that has sent this `If-None-Match`.
+    /// Fetches a page as an HTTP response with JSON. `known` is the client's `If-None-Match` header.
     pub(super) async fn respond(&self, address: &str, known: &str) -> Response {
         if let Self::Node(node) = self {
             return node.api.respond(address, known).await;
@@ -88,7 +89,7 @@ impl Source {
         }
     }
 
-    /// The node that answers.
+    /// The name of the responding node.
     pub(super) fn node<'a>(&'a self, overview: Option<&'a Overview>) -> &'a str {
         match self {
             Self::Node(node) => node.api.node(),
@@ -96,16 +97,16 @@ impl Source {
         }
     }
 
-    /// The reader of a request from this address, with this header `authorization`.
+    /// Identifies a reader from the request's address and `Authorization` header.
     pub(super) async fn visitor(&self, from: SocketAddr, authorization: &str) -> Result<Requester, Failure> {
         match self {
             Self::Node(node) => node.authenticator.visitor(from, authorization).await,
-            // It listens on loopback alone.
+            // This console only listens on loopback.
             Self::Afar(_) => Ok(Requester::Local),
         }
     }
 
-    /// The operator whose key or token is in this header `authorization`.
+    /// Identifies the operator from the key or token in the `Authorization` header.
     pub(super) async fn operator(&self, authorization: &str) -> Result<Name, Failure> {
         let hint = "Open the address that postroad console --web prints";
         let Some(secret) = token_in(authorization) else {

@@ -1,4 +1,4 @@
-//! Reads what a form acts on: its present values, and the stamp by which a stale form is known.
+//! Loads the subject of a form: its current values, and the stamp that detects a stale form.
 
 use std::collections::BTreeMap;
 
@@ -26,7 +26,7 @@ use crate::{
 };
 
 impl Source {
-    /// The form of an operation for the subject `of`, as that is now.
+    /// Builds an operation's form from the current state of the subject `of`.
     pub(super) async fn form(&self, operation: &'static Operation, of: &str) -> Result<Form, Failure> {
         let description = describe(operation)?;
         let of = if operation.subject.has_name() { check_name(of)? } else { "" };
@@ -66,7 +66,7 @@ impl Source {
                 }
             }
         }
-        // Where the answer is missing, the command refuses a node that does not fit.
+        // If the request failed, offer all nodes. The command rejects an unsuitable node.
         overview.iter().flat_map(|overview| &overview.cards).map(|card| card.name.clone()).collect()
     }
 }
@@ -84,7 +84,7 @@ fn nodes_of_workload(choice: NodeChoice, status: &WorkloadStatus) -> Vec<String>
     nodes
 }
 
-/// A name goes into a path of the API, where it must not select another route.
+/// Validates a name, because it is inserted into an API path and must not select another route.
 fn check_name(name: &str) -> Result<&str, Failure> {
     match name.parse::<Name>() {
         Ok(_) => Ok(name),
@@ -93,7 +93,7 @@ fn check_name(name: &str) -> Result<&str, Failure> {
     }
 }
 
-/// The page that shows a subject, and the fields of it that a form was made for.
+/// The API path for a subject, and the JSON pointers of the fields that make up its stamp.
 fn state_of(subject: Subject, name: &str) -> (Option<String>, &'static [&'static str]) {
     match subject {
         Subject::Workload => (Some(endpoint::WORKLOAD_SHOW.pattern.path_with(name)), &["/made", "/changed"]),

@@ -1,4 +1,4 @@
-//! The page of one workload, which is made of several answers.
+//! Assembles the page for one workload from several API responses.
 
 use maud::Markup;
 use postroad_api::endpoint;
@@ -12,7 +12,7 @@ use crate::{
 };
 
 impl Console {
-    /// `output` is the workload, as `workload show` gets it.
+    /// Renders the page. `output` is the same response that `workload show` receives.
     pub(super) async fn workload_page(
         &self,
         output: &Output,

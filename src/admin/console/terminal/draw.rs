@@ -1,4 +1,4 @@
-//! A screen as cells of the terminal: the bar, the page's grids, and the keys.
+//! Renders the terminal console: the navigation bar, the page's tables, and the key hints.
 
 use postroad_host::output::table::Width;
 use ratatui::{
@@ -39,7 +39,7 @@ pub(super) fn draw(screen: &mut Screen, frame: &mut Frame<'_>) {
     }
 }
 
-/// The bar, in as many lines as it needs at this width.
+/// The navigation bar, wrapped to this width.
 fn top(screen: &Screen, width: usize) -> Vec<Line<'static>> {
     let bold = Style::new().add_modifier(Modifier::BOLD);
     let mut spans = vec![Span::styled(" postroad  ", bold.fg(ACCENT))];
@@ -94,7 +94,7 @@ fn bottom(screen: &Screen) -> Paragraph<'static> {
     Paragraph::new(keys.to_owned()).style(style(CellStyle::Dim))
 }
 
-/// Every line of the page, with the number of its row if it is one.
+/// All lines of the page, each with its row index if it is a table row.
 fn lines(screen: &Screen) -> Vec<(Line<'static>, Option<usize>)> {
     let mut lines = Vec::new();
     let mut row = 0;
@@ -112,7 +112,7 @@ fn lines(screen: &Screen) -> Vec<(Line<'static>, Option<usize>)> {
             lines.push(([Span::raw(" ")].into_iter().chain(spans).collect(), None));
         }
         let table = grid.narrow_table(Width::Console);
-        // The bar of the selection has one length in all rows.
+        // Pad the rows, so that the selection bar always has the same width.
         let width = table.iter().map(|line| line.chars().count()).max().unwrap_or(0);
         let mut table = table.iter().map(|line| format!(" {line:<width$} "));
         lines.extend(table.next().map(|heading| (Line::styled(heading, style(CellStyle::Dim)), None)));
@@ -133,7 +133,7 @@ fn body(screen: &mut Screen, frame: &mut Frame<'_>, area: Rect) {
         frame.render_widget(middle, area);
         return;
     }
-    // The selected row stays on the screen, and the first row includes the lines above it.
+    // Keep the selected row visible. Selecting the first row also shows the lines above it.
     let at = lines.iter().position(|(_, row)| *row == Some(screen.at)).unwrap_or(0);
     let height = area.height as usize;
     let mut top = screen.scroll.offset();

@@ -1,4 +1,5 @@
-//! The open page of the terminal console and what each key does. Pure: keys and answers in, an address out.
+//! The terminal console's UI state and key handling. It does no I/O: it takes keys and responses, and produces the API
+//! path to poll.
 
 use std::collections::BTreeMap;
 
@@ -18,51 +19,51 @@ use crate::{
     model::{actor::Actor, answers::Excerpt, overview::Overview, query::Query, tree::Tree},
 };
 
-/// The pages of the bar: those with digits in their order, then those with letters.
+/// The pages in the navigation bar: those with digit keys in order, followed by those with letter keys.
 pub(super) fn bar_pages() -> Vec<&'static Page> {
     let mut pages: Vec<&Page> = html::PAGES.iter().filter(|page| page.terminal_key.is_some()).collect();
     pages.stable_sort_by_key(|page| page.terminal_key.and_then(|key| key.to_digit(10)).unwrap_or(10));
     pages
 }
 
-/// Their keys, for people.
+/// The page keys, formatted for display.
 pub(super) fn page_keys() -> String {
     let letters = bar_pages().into_iter().filter_map(|page| page.terminal_key).filter(char::is_ascii_alphabetic);
     letters.fold("1-9".to_owned(), |keys, letter| format!("{keys} {letter}"))
 }
 
-/// What a list of actors can be sorted by, in the order of the key.
+/// The sort orders for the actor list, in the order in which the `s` key cycles through them.
 const SORTS: [&str; 6] = ["busy", "depth", "wait", "rate", "restarts", "path"];
 
-/// The node's answer to a request.
+/// The node's response to a page request.
 pub(super) struct PageAnswer {
     pub(super) address: String,
     pub(super) result: Result<Output, Failure>,
 }
 
-/// Everything that is on the screen.
+/// The state of the terminal UI.
 pub(super) struct Screen {
     /// The path of the page, as in a browser.
     pub(super) page: String,
     pub(super) query: Query,
-    /// The previous pages.
+    /// The navigation history.
     back: Vec<(String, Query)>,
     pub(super) grids: Vec<Grid>,
     pub(super) warnings: Vec<String>,
     pub(super) failure: Option<String>,
     pub(super) nodes: Vec<String>,
-    /// The selected row, among all rows of all grids.
+    /// The index of the selected row, counted across all grids.
     pub(super) at: usize,
     pub(super) scroll: TableState,
-    /// The typed text of a search.
+    /// The search text that is being typed.
     pub(super) typing: Option<String>,
     pub(super) held: bool,
     pub(super) help: bool,
-    /// The events that can be shown of the open actor, and the last one.
+    /// The first and last event of the open actor that can be shown.
     known: Option<(u64, u64)>,
-    /// The traces of its messages, by event.
+    /// The trace ID of each of the actor's messages, by event.
     traces: BTreeMap<u64, TraceId>,
-    /// The tree that is shown, to open and close its branches.
+    /// The displayed tree, which is needed to toggle its branches.
     tree: Option<Tree>,
     /// The part of a long list that is shown.
     excerpt: Excerpt,
@@ -103,7 +104,7 @@ impl Screen {
         html::page_at(&self.page).is_some_and(|page| page.has_filter)
     }
 
-    /// Shows the node's answer, if its page is still open.
+    /// Applies a response, if its page is still open.
     pub(super) fn take(&mut self, answer: PageAnswer) {
         if self.held || answer.address != self.address() {
             return;
@@ -113,7 +114,7 @@ impl Screen {
                 self.warnings = warnings;
                 self.failure = None;
             }
-            // The old page stays, with the reason why it is not updated.
+            // Keep the old page, and show why it is not updating.
             Err(failure) => self.failure = Some(failure.to_string()),
         }
         self.at = self.at.min(self.rows().saturating_sub(1));
@@ -123,7 +124,7 @@ impl Screen {
         if let Some(grids) = html::page_at(&self.page).and_then(|page| page.grids) {
             self.grids = grids(output)?;
         }
-        // The parts of the answer that keys need.
+        // Keep the parts of the response that key handling needs.
         match self.page.as_str() {
             "/" => self.nodes = read::<Overview>(output)?.cards.into_iter().map(|card| card.name).collect(),
             _ if self.has_filter() => self.excerpt = read(output)?,
@@ -138,7 +139,7 @@ impl Screen {
         Ok(())
     }
 
-    /// How many rows there are.
+    /// The total number of rows.
     pub(super) fn rows(&self) -> usize {
         self.grids.iter().map(|grid| grid.rows.len()).sum()
     }
@@ -154,7 +155,7 @@ impl Screen {
         let page = std::mem::replace(&mut self.page, page.to_owned());
         let query = std::mem::replace(&mut self.query, query);
         self.back.push((page, query));
-        // The maximum number of previous pages.
+        // Limit the navigation history.
         if self.back.len() > 64 {
             self.back.remove(0);
         }
@@ -173,7 +174,7 @@ impl Screen {
         self.query.only(&["node"])
     }
 
-    /// Handles a key; false to quit.
+    /// Handles a key press. Returns false to quit.
     pub(super) fn key(&mut self, key: KeyCode, modifiers: KeyModifiers) -> bool {
         if modifiers.contains(KeyModifiers::CONTROL) && key == KeyCode::Char('c') {
             return false;
@@ -247,7 +248,7 @@ impl Screen {
         self.open(pages[(at + by) % pages.len()].path, self.node());
     }
 
-    /// The page of a node that is closest to the open one.
+    /// The per-node page that is most similar to the open page.
     fn actors_or_tree(&self) -> &'static str {
         if self.page == "/tree" { "/tree" } else { "/actors" }
     }
@@ -269,7 +270,7 @@ impl Screen {
         self.query = self.query.with("sort", SORTS[(at + 1) % SORTS.len()]);
     }
 
-    /// Goes to the next or the previous rows of a list.
+    /// Goes to the next or previous page of a list.
     fn leaf(&mut self, forward: bool) {
         let Excerpt { first, limit, found, .. } = self.excerpt;
         let from = if forward { first.saturating_add(limit) } else { first.saturating_sub(limit) };
@@ -291,7 +292,7 @@ impl Screen {
         self.held = false;
     }
 
-    /// Opens or closes the selected branch of the tree; false if that changes nothing.
+    /// Expands or collapses the selected branch. Returns false if nothing changed.
     fn fold(&mut self, open: bool) -> bool {
         let ("/tree", Some(Target::Actor(path)), Some(tree)) = (self.page.as_str(), self.target(), &self.tree) else {
             return false;

@@ -1,4 +1,4 @@
-//! The checks of one relay, by what it says of itself and what the other nodes say of their sessions with it.
+//! The diagnostic checks for one relay, based on its own report and on the other nodes' sessions with it.
 
 use postroad_actors::{
     problem::Problem,
@@ -20,7 +20,7 @@ use crate::model::{
 
 pub(super) enum Finding {
     Ok,
-    /// Only the relay would know, and it does not answer.
+    /// Only the relay would know, and it is not responding.
     Unknown,
     Failed {
         found: String,
@@ -35,7 +35,7 @@ fn failed(found: impl Into<String>, advice: impl Into<String>) -> Finding {
 
 type RelayCheck = fn(&RelayFacts<'_>) -> Finding;
 
-/// In the order in which each depends on the one before.
+/// The checks in dependency order. Each depends on the previous check.
 pub(super) const CHECKS: [(&str, RelayCheck); 7] = [
     ("relay process", process),
     ("identity", identity),
@@ -48,24 +48,24 @@ pub(super) const CHECKS: [(&str, RelayCheck); 7] = [
 
 pub(super) struct RelayFacts<'a> {
     pub(super) relay: &'a Relay,
-    /// What it has just said of itself.
+    /// The relay's latest report about itself.
     own: Option<&'a NodeStats>,
-    /// Whether it was asked and did not answer, or does not report to the leader.
+    /// Whether it failed to respond to a request, or is not reporting to the leader.
     is_silent: bool,
     /// How many other nodes have a session with it.
     reached_by: usize,
-    /// The other nodes, each with the reason.
+    /// The nodes whose session with it is down, each with the reason.
     missed_by: Vec<(&'a str, &'a str)>,
-    /// The fleet's problem, if it trusts none of the control nodes.
+    /// The problem that is reported if the relay trusts none of the control nodes.
     distrust: Option<&'a Problem>,
-    /// The problem, if its worker keeps ending.
+    /// The problem that is reported if its worker keeps exiting.
     restarts: Option<&'a Problem>,
     /// Without a leader, no node can be enrolled.
     has_leader: bool,
     now: WallTime,
 }
 
-/// An answer that is older was not given to the request for this page.
+/// An older response cannot be from the request for this page.
 const ANSWER_OLD_MS: u64 = 5_000;
 
 fn restarts<'a>(overview: &'a Overview, node: &str) -> Option<&'a Problem> {
@@ -81,7 +81,8 @@ impl<'a> RelayFacts<'a> {
             Some((card.name.as_str(), stats.ways.iter().find(|session| session.relay == relay.id)?))
         });
         let (up, down): (Vec<_>, Vec<_>) = sessions.partition(|(_, session)| session.up);
-        // A card keeps its last answer until the next request has timed out, and nobody asks while nobody looks.
+        // A card keeps its last response until the next request times out, and nodes are only polled while someone is
+        // looking.
         let is_lost = overview
             .problems
             .iter()
@@ -93,7 +94,7 @@ impl<'a> RelayFacts<'a> {
             own: card.and_then(|card| card.current()).filter(|_| !is_gone),
             is_silent: is_gone || card.is_some_and(NodeCard::silent) || relay.connected == Some(false),
             reached_by: up.len(),
-            // A worker that has just started has no sessions yet, whatever the network is like.
+            // A worker that just started has no sessions yet, regardless of the network.
             missed_by: down
                 .iter()
                 .filter(|(node, _)| restarts(overview, node).is_none())
@@ -109,25 +110,26 @@ impl<'a> RelayFacts<'a> {
         }
     }
 
-    /// The first reason for a failed session that `is_meant` accepts. It is `None` if any node reaches the relay,
-    /// because the fault is then elsewhere.
+    /// The first session failure reason that matches `is_meant`. Returns `None` if any node reaches the relay, because
+    /// the fault is then elsewhere.
     fn all_fail_with(&self, is_meant: fn(SessionFailure<'a>) -> bool) -> Option<&'a str> {
         let mut reasons = self.missed_by.iter().map(|(_, reason)| *reason).filter(|_| self.reached_by == 0);
         reasons.find(|reason| is_meant(SessionFailure(reason)))
     }
 
-    /// The relay's own problem of this code.
+    /// The relay's own problem with this code.
     fn problem(&self, code: &str) -> Option<Finding> {
         let problem = self.own?.alerts.iter().find(|problem| problem.code == code)?;
         Some(failed(&problem.message, shortened(&problem.hint, 2 * REASON_BYTES_MAX)))
     }
 
-    /// A check that has found nothing has passed if the relay answers or serves nodes.
+    /// The result of a check that found nothing. It passes if the relay responds or serves nodes, and is otherwise
+    /// unknown.
     const fn passed(&self) -> Finding {
         if self.own.is_some() || self.reached_by > 0 { Finding::Ok } else { Finding::Unknown }
     }
 
-    /// What gives the relay an identity that the cluster accepts again (RP-56).
+    /// Advice on how to give the relay an identity that the cluster accepts again (RP-56).
     fn new_identity(&self) -> String {
         let name = &self.relay.name;
         if !self.has_leader {
@@ -144,7 +146,7 @@ fn process(facts: &RelayFacts<'_>) -> Finding {
     if let Some(problem) = facts.restarts {
         return failed(&problem.message, shortened(&problem.hint, 2 * REASON_BYTES_MAX));
     }
-    // A relay that refuses a handshake is at least running.
+    // A relay that rejects a handshake is at least running.
     let answers = facts.reached_by > 0 || facts.all_fail_with(SessionFailure::is_refusal).is_some();
     match facts.own {
         Some(_) => facts.problem("ACTOR_DOWN").unwrap_or(Finding::Ok),

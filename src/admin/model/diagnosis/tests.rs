@@ -1,4 +1,4 @@
-//! Each fault of a relay is found by its own check, and gives one step.
+//! Tests that each relay fault is detected by its own check and produces one step.
 
 use std::time::Duration;
 
@@ -18,7 +18,7 @@ use crate::model::{
 
 const NAMES: [&str; 5] = ["ams", "fra", "par", "web", "db"];
 
-/// The control node `ams`, the relays `fra` and `par`, and the nodes `web` and `db`, all of them well.
+/// A healthy cluster with the control node `ams`, the relays `fra` and `par`, and the nodes `web` and `db`.
 pub(crate) fn fleet() -> Overview {
     let relay = |(id, name): (u64, &&str)| {
         let (address, domain) = (format!("{name}:9443"), FailureDomain::default());
@@ -69,7 +69,7 @@ pub(crate) fn stats<'a>(overview: &'a mut Overview, node: &str) -> &'a mut NodeS
     overview.cards.iter_mut().find(|card| card.name == node).unwrap().heard.stats.as_mut().unwrap()
 }
 
-/// Ends the session of a node with a relay.
+/// Breaks a node's session with a relay.
 pub(crate) fn cut(overview: &mut Overview, node: &str, relay: &str, reason: &str) {
     let session = &mut stats(overview, node).ways[NAMES.iter().position(|name| *name == relay).unwrap()];
     (session.up, session.last_error) = (false, Some(reason.to_owned()));
@@ -126,10 +126,10 @@ fn a_healthy_fleet_passes_every_check_in_order() {
     assert!(found.checks.iter().all(|it| it.verdict == Verdict::Ok) && found.steps.is_empty(), "{found:#?}");
 }
 
-/// A fault, the first check that it fails, and a part of the advice.
+/// A fault, the first check that it fails, and part of the expected advice.
 type Case = (fn(&mut Overview), &'static str, &'static str);
 
-// One network's failure is mended there, and not by identities.
+// A failure in one network should be fixed there, not by changing identities.
 #[test]
 fn each_fault_of_a_relay_fails_its_own_check_first_and_gives_one_step_after_saving_the_evidence() {
     let cases: [Case; 13] = [
@@ -161,7 +161,7 @@ fn each_fault_of_a_relay_fails_its_own_check_first_and_gives_one_step_after_savi
     }
 }
 
-// Sessions of a worker that has just started are down, and the network is not to blame.
+// The sessions of a worker that just started are down, and the network is not to blame.
 #[test]
 fn a_worker_that_keeps_restarting_is_the_only_cause_that_is_named() {
     for (subject, node) in [("node fra", "fra"), ("node web", "web"), ("node web on web", "web")] {

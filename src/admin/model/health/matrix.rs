@@ -1,5 +1,5 @@
-//! Servers and probers as a matrix, in an order that shows the cause: a dead server is a row, a zone that is blocked is
-//! a block, a prober in doubt is a column, and a broken pair is one cell.
+//! Arranges servers and probers in a matrix that makes the cause visible. A dead server appears as a row, a blocked
+//! zone as a block, a faulty prober as a column, and a broken path as a single cell.
 
 use std::{cmp::Reverse, collections::BTreeMap, ops::Range};
 
@@ -9,16 +9,17 @@ use postroad_core::collect::StableSort;
 
 use super::Mesh;
 
-/// How many probers of a zone must miss a server for the zone to count as cut off. Fewer are single broken paths.
+/// How many of a zone's probers must fail to reach a server for the zone to count as cut off. Fewer failures count as
+/// individual broken paths.
 const ZONE_MISSES: usize = 2;
 
 /// The kinds of result that the matrix distinguishes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum CellKind {
     Reached,
-    /// The prober reaches the server, but a recent probe has failed.
+    /// The prober reaches the server, but a recent probe failed.
     ReachedAgain,
-    /// Its last probe has failed, which means nothing yet.
+    /// The last probe failed, which is not conclusive yet.
     Unsure,
     /// Its probes often fail.
     Lossy,
@@ -26,16 +27,16 @@ pub enum CellKind {
     Missed,
     /// Its last probe is too old to count.
     Stale,
-    /// It runs on the server, so that it has no vote.
+    /// The prober runs on the server, so it has no vote.
     Own,
 }
 
 impl CellKind {
-    /// All of them, in the order of a legend.
+    /// All kinds, in legend order.
     pub const ALL: [Self; 7] =
         [Self::Missed, Self::Lossy, Self::Unsure, Self::ReachedAgain, Self::Reached, Self::Stale, Self::Own];
 
-    /// The name that people read.
+    /// The display name.
     pub const fn as_str(self) -> &'static str {
         match self {
             Self::Reached => "reached",
@@ -67,19 +68,19 @@ impl CellKind {
     }
 }
 
-/// What one prober has found of one server.
+/// One prober's result for one server.
 #[derive(Clone, Copy, Debug)]
 pub struct Cell<'a> {
-    /// The number of the prober's column.
+    /// The index of the prober's column.
     pub column: usize,
-    /// What it has found.
+    /// The kind of result.
     pub kind: CellKind,
-    /// The same with figures.
+    /// The detailed result.
     pub sight: &'a Sight,
 }
 
 impl Cell<'_> {
-    /// The finding as a sentence.
+    /// Describes the result in one sentence.
     pub fn describe(&self, prober: &str, server: &str) -> String {
         let error = self.sight.error.as_ref().map_or_else(String::new, |error| format!(": {error}"));
         match self.kind {
@@ -97,24 +98,24 @@ impl Cell<'_> {
     }
 }
 
-/// A server.
+/// A server's row.
 #[derive(Clone, Debug)]
 pub struct Row<'a> {
-    /// All that is known of it.
+    /// The server's health data.
     pub server: &'a ServerHealth,
-    /// A cell for each prober that was asked, in the order of the columns.
+    /// One cell per prober that probed the server, in column order.
     pub cells: Vec<Cell<'a>>,
     /// Whether it is marked only because of probers whose votes are ignored.
     pub is_doubtful: bool,
 }
 
 impl Row<'_> {
-    /// Whether people should look at it.
+    /// Whether the server needs an operator's attention.
     pub fn needs_attention(&self) -> bool {
         self.server.no_data || self.server.state != ServerState::Ok && !self.is_doubtful
     }
 
-    /// Why it has its state, by the probes of now. The stored evidence is used only where no probe fails.
+    /// Explains the server's state from the current probes. Falls back to the stored evidence if no probe is failing.
     pub fn cause(&self) -> Option<String> {
         let evidence = self.server.evidence.as_ref()?;
         let is_probed = self.server.probers.values().any(|sight| sight.opinion.is_some() && sight.took_ms.is_some());
@@ -122,7 +123,7 @@ impl Row<'_> {
         Some(self.server.failures_now().unwrap_or_else(earlier))
     }
 
-    /// Its state with the reason, as a sentence.
+    /// Describes the server's state and its cause in one sentence.
     pub fn describe(&self) -> String {
         let ServerHealth { name, zone, state, .. } = self.server;
         let place = zone.as_ref().map_or_else(String::new, |zone| format!(" in {zone}"));
@@ -131,7 +132,7 @@ impl Row<'_> {
     }
 }
 
-/// A prober.
+/// A prober's column.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Column<'a> {
     /// The node's name.
@@ -143,15 +144,15 @@ pub struct Column<'a> {
 /// The probers of a zone.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Zone<'a> {
-    /// Its name; nothing for probers that name none.
+    /// The zone's name, or `None` for probers without a zone.
     pub name: Option<&'a str>,
     pub columns: Range<usize>,
-    /// Servers that several of them do not reach and others do.
+    /// The servers that several of these probers cannot reach, but that other probers can.
     pub cut_off: Vec<&'a str>,
 }
 
 impl Zone<'_> {
-    /// What is wrong between the zone and servers, if anything is.
+    /// Describes the zone's connectivity problem, if it has one.
     pub fn describe(&self) -> Option<String> {
         let name = self.name?;
         if self.cut_off.is_empty() {
@@ -163,15 +164,15 @@ impl Zone<'_> {
 
 #[derive(Clone, Debug)]
 pub struct Matrix<'a> {
-    /// The servers, the worst first, and those with the same fault together.
+    /// The servers, worst first, with those that have the same fault grouped together.
     pub rows: Vec<Row<'a>>,
-    /// The probers by zone.
+    /// The probers, grouped by zone.
     pub columns: Vec<Column<'a>>,
     pub zones: Vec<Zone<'a>>,
 }
 
 impl<'a> Matrix<'a> {
-    /// The matrix of a page.
+    /// Builds the matrix for a page.
     pub fn new(mesh: &'a Mesh) -> Self {
         let (columns, mut zones) = columns(mesh);
         let numbers: BTreeMap<&str, usize> =
@@ -209,13 +210,13 @@ fn row<'a>(server: &'a ServerHealth, numbers: &BTreeMap<&str, usize>, columns: &
     Row { server, cells, is_doubtful }
 }
 
-/// A name such that `fra-10` follows `fra-9`.
+/// A natural sort key, so that `fra-10` follows `fra-9`.
 fn natural(name: &str) -> (&str, Option<u64>, &str) {
     let stem = name.trim_end_matches(|letter: char| letter.is_ascii_digit());
     (stem, name[stem.len()..].parse().ok(), name)
 }
 
-/// Every prober that says anything, by zone; those without one are last.
+/// All probers that have results, grouped by zone. Probers without a zone come last.
 fn columns(mesh: &Mesh) -> (Vec<Column<'_>>, Vec<Zone<'_>>) {
     let mut probers: BTreeMap<&str, &Sight> = BTreeMap::new();
     for (name, sight) in mesh.servers.iter().flat_map(|server| &server.probers) {
@@ -235,7 +236,7 @@ fn columns(mesh: &Mesh) -> (Vec<Column<'_>>, Vec<Zone<'_>>) {
     (columns.collect(), zones)
 }
 
-/// Whether several probers of a zone, and most of those that know it, do not reach a server.
+/// Whether several of a zone's probers, and a majority of those with a valid result, cannot reach a server.
 fn misses(row: &Row<'_>, zone: &Range<usize>) -> bool {
     let counts =
         |cell: &&Cell<'_>| zone.contains(&cell.column) && !matches!(cell.kind, CellKind::Own | CellKind::Stale);
@@ -297,7 +298,7 @@ mod tests {
             "nyc-4 .-....xoxxxx",
             "sgp-3 .-.x......o.",
             "sgp-4 ~-....x....o",
-            // Only a prober in doubt does not reach these.
+            // Only a distrusted prober fails to reach these.
             "fra-3 .-o...x.....",
             "fra-4 .-.o..x.....",
             "sgp-1 .-....x.o...",

@@ -1,15 +1,16 @@
-//! How many earlier moments the page of health checks holds.
+//! Limits how much history the Health page contains.
 
 use std::collections::BTreeMap;
 
 use postroad_actors::health::status::Moment;
 pub use postroad_api::page::health::Stretch;
 
-/// Opinions in all moments of a page. It crosses between control nodes as one message of 8 MiB, and each has some 25
-/// bytes; only a fleet with hundreds of faults for two hours has more.
+/// The maximum number of opinions across the page's history. The page travels between control nodes as one message of
+/// up to 8 MiB, and each opinion takes about 25 bytes. Only a cluster with hundreds of faults for two hours exceeds
+/// this.
 const OPINIONS_MAX: usize = 200_000;
 
-/// The newest moments that fit on a page.
+/// Keeps the newest history entries that fit on a page.
 #[must_use]
 pub fn bounded(mut past: Vec<Moment>) -> Vec<Moment> {
     let mut opinions = 0;
@@ -53,7 +54,7 @@ mod tests {
             assert!(then.now <= at && then.events.iter().all(|event| event.at <= at));
             assert_eq!(then.servers.len(), 12);
         }
-        // What is wrong now is what the last moment says.
+        // The last history entry matches the current problems.
         let last = mesh.at(mesh.moment(NOW).unwrap());
         let hidden = |mesh: &Mesh| -> Vec<String> {
             mesh.servers.iter().filter(|it| it.state < ServerState::Marked).map(|it| it.name.clone()).collect()

@@ -1,4 +1,5 @@
-//! Made-up fleets for tests and pictures: every fault has its place, and the vote itself says what follows.
+//! Sample clusters for tests and screenshots. The faults are placed explicitly, and the real voting code computes the
+//! verdicts.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -20,14 +21,14 @@ use super::Mesh;
 /// The time of every page.
 pub(crate) const NOW: WallTime = WallTime(1_800_000_000_000);
 
-/// When everything that is wrong now began.
+/// How long ago all current faults started.
 const SINCE: Duration = Duration::from_mins(12);
 
 const ZONES: [&str; 4] = ["fra", "nyc", "sgp", "ams"];
 
-/// A fleet as text: a line for each server, with its name and a letter for each prober. The probers are the servers'
-/// own nodes, in the same order, and a name begins with its zone. The letters: `.` reached, `+` reached again, `?` unsure,
-/// `~` lossy, `x` not reached, `-` too old; a space was not asked.
+/// Builds a cluster from text. Each line has a server's name and one character per prober. The probers are the servers'
+/// own nodes, in the same order, and each name starts with its zone. The characters are `.` reached, `+` reached again,
+/// `?` unsure, `~` lossy, `x` not reached, `-` too old, and a space for not probed.
 pub(crate) fn mesh(lines: &[impl AsRef<str>]) -> Mesh {
     let lines: Vec<(&str, Vec<char>)> = lines
         .iter()
@@ -57,8 +58,8 @@ pub(crate) fn mesh(lines: &[impl AsRef<str>]) -> Mesh {
     Mesh { now: NOW, judged_by, rules: Rules::default(), servers, events, past, names: Vec::new() }
 }
 
-/// A fleet with every kind of fault: a dead server, servers of one zone that are blocked in another, a broken pair, a
-/// prober that is itself the problem, a lossy path. Above 30 nodes each server has a sample of probers.
+/// A cluster with every kind of fault: a dead server, one zone's servers blocked in another zone, a broken path, a
+/// faulty prober, and a lossy path. Above 30 nodes, each server has a sample of probers.
 pub(crate) fn faulty(count: usize, zones: usize) -> Mesh {
     let size = count / zones;
     let name = |number: usize| format!("{}-{}", ZONES[number / size], number % size + 1);
@@ -200,12 +201,12 @@ const fn verdict(state: ServerState) -> Option<Verdict> {
     }
 }
 
-/// The server with the last name, which had troubles of its own earlier.
+/// The server whose name sorts last. It had an outage earlier.
 fn last(servers: &[ServerHealth]) -> Option<&ServerHealth> {
     servers.iter().max_by_key(|server| &server.name)
 }
 
-/// The verdicts of now, and an hour ago one that has ended since.
+/// The current verdicts, plus a verdict from an hour ago that has since cleared.
 fn events(servers: &[ServerHealth]) -> Vec<VerdictEvent> {
     let hidden = servers.iter().filter_map(|server| {
         let (at, server_name) = (server.since?, server.name.parse().ok()?);
@@ -227,7 +228,7 @@ fn events(servers: &[ServerHealth]) -> Vec<VerdictEvent> {
     hidden.chain(earlier).collect()
 }
 
-/// Two hours: calm, an outage of the last server an hour ago, and then what is wrong now.
+/// Two hours of history: a quiet period, an outage of the last server an hour ago, and then the current faults.
 fn past(servers: &[ServerHealth]) -> Vec<Moment> {
     let wrong = |server: &ServerHealth| {
         let wrong = server.probers.iter().filter_map(|(name, sight)| {

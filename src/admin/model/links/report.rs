@@ -1,4 +1,4 @@
-//! What one node reports of its ends of links. Empty fields are left out, so that 4,000 links fit into one answer.
+//! One node's report on its ends of links. Empty fields are omitted, so that 4,000 links fit in one response.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -13,22 +13,22 @@ use postroad_core::{collect::StableSort, time::MonotonicTime};
 use postroad_host::output::format::{microseconds, plural};
 use serde::{Deserialize, Serialize};
 
-/// A rate is measured over at least this time; requests in between get the last one.
+/// The minimum interval for measuring a rate. More frequent requests get the previous rate.
 const RATE_OVER_MIN: Duration = Duration::from_secs(1);
 
-/// An average over a longer time than this is not the present rate.
+/// An average over a longer interval does not reflect the current rate.
 const RATE_OVER_MAX: Duration = Duration::from_secs(15);
 
-/// Relays that a node may name for one link or peer: more than a link is spread over.
+/// The maximum number of relays that a node may list per link or peer. It exceeds the maximum spread.
 const RELAYS_MAX: usize = 16;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LinkReport {
-    /// Whether its rates are measured. The first request only starts the measurement.
+    /// Whether the rates are valid. The first request only starts the measurement.
     pub has_rates: bool,
-    /// Every link of which the node is an end, by number.
+    /// The node's ends of links, sorted by link ID.
     pub ends: Vec<End>,
-    /// The peers to which a relay carries a circuit, by number.
+    /// The peers with a working circuit, sorted by node ID.
     pub paths: Vec<Path>,
 }
 
@@ -38,10 +38,10 @@ pub struct End {
     pub id: LinkId,
     #[serde(default, skip_serializing_if = "is_default")]
     pub connections: u64,
-    /// Bytes a second to the other end.
+    /// Bytes per second sent to the other end.
     #[serde(default, skip_serializing_if = "is_default")]
     pub sends: u64,
-    /// Bytes a second from the other end.
+    /// Bytes per second received from the other end.
     #[serde(default, skip_serializing_if = "is_default")]
     pub receives: u64,
     /// The relays that carry its open connections.
@@ -68,7 +68,7 @@ pub struct Path {
 }
 
 impl Path {
-    /// The state of a working path, in a sentence.
+    /// Describes a working path in one sentence.
     pub(super) fn describe(&self) -> String {
         let round_trip = self.round_trip_us.zip(self.relays.first());
         let round_trip =
@@ -85,7 +85,7 @@ fn is_default<T: Default + PartialEq>(value: &T) -> bool {
 }
 
 impl LinkReport {
-    /// The report of the node with this status.
+    /// Builds the report from a node's status.
     pub fn new(
         status: &Status,
         failing_targets: &BTreeMap<LinkId, TargetFailure>,
@@ -123,7 +123,7 @@ impl LinkReport {
         Self { has_rates: rates.is_some(), ends: ends.collect(), paths: paths.into_values().collect() }.checked()
     }
 
-    /// The report in order and with short texts. Its node may be compromised, and a page repeats its words.
+    /// Sorts the report and truncates its strings. The node may be compromised, and pages display its text.
     #[must_use]
     pub fn checked(mut self) -> Self {
         self.ends.stable_sort_by_key(|end| end.id);
@@ -148,7 +148,7 @@ impl LinkReport {
     }
 }
 
-/// Turns the byte counters of a node's links into bytes a second.
+/// Converts the byte counters of a node's links into bytes per second.
 #[derive(Debug, Default)]
 pub struct RateMeter {
     last: Option<(MonotonicTime, BTreeMap<LinkId, LinkTraffic>)>,
@@ -156,7 +156,7 @@ pub struct RateMeter {
 }
 
 impl RateMeter {
-    /// The rates since the last reading; `None` if there was no recent one.
+    /// The rates since the last reading, or `None` if there was no recent reading.
     pub fn read(
         &mut self,
         now: MonotonicTime,

@@ -1,4 +1,4 @@
-//! The states and figures of links, by what their ends report.
+//! Tests how the states and statistics of links are derived from the reports of their ends.
 
 use std::sync::Arc;
 
@@ -14,7 +14,7 @@ fn definition(id: u64, name: &str) -> Definition<'_> {
     Definition { id: LinkId(id), name, consumers, target: (DB, Some("10.0.0.3:5432")), age: Some(SETTLED) }
 }
 
-/// A healthy node's report of the links up to this number, changed by `change`.
+/// A healthy node's report for the links up to the ID `links`, modified by `change`.
 fn given(links: u64, peers: &[NodeId], change: impl FnOnce(&mut LinkReport)) -> Answer<LinkReport> {
     let end = |id| End {
         id: LinkId(id),

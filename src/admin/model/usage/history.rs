@@ -1,5 +1,5 @@
-//! The last hour of the workloads that a node runs or serves, made from readings of its counters. It is kept in the
-//! worker's memory, so a reload begins it anew.
+//! A node's one-hour usage history for the workloads that it runs or serves, built from readings of its counters. It is
+//! kept in the worker's memory, so a reload resets it.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -13,20 +13,20 @@ use serde::{Deserialize, Serialize};
 
 use super::{INTERVAL, POINTS, SPAN, interval_of};
 
-/// How long after the end of an interval a reading still counts for it. A later one follows a stall or a step of the
-/// clock, and would put the work of a longer time into one interval.
+/// How late a reading may be and still count toward the previous interval. A later reading means a stall or a clock
+/// jump, and would attribute a longer period's work to one interval.
 const LATE_MAX: Duration = Duration::from_secs(5);
 
-/// The placements that another node may name in one sample: more than answer within an interval.
+/// The maximum number of placements in a sample from another node. It is more than would respond in one interval.
 const PLACEMENTS_MAX: usize = 128;
 
-/// The first digit of the statuses that count as errors.
+/// The status class that counts as an error (5xx).
 const ERROR_CLASS: u16 = 5;
 
-/// How many answers began within each of [`REQUEST_BOUNDS_MS`].
+/// The number of responses that started within each of [`REQUEST_BOUNDS_MS`].
 pub(super) type Within = [u64; REQUEST_BOUNDS_MS.len()];
 
-/// The counters of a node at one moment.
+/// A node's counters at one point in time.
 #[derive(Debug, Default)]
 pub(crate) struct Reading {
     pub(crate) at: WallTime,
@@ -48,21 +48,21 @@ impl Reading {
     }
 }
 
-/// What one node has counted for a workload in one interval.
+/// One node's counts for a workload in one interval.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Sample {
-    /// When the interval begins.
+    /// The start of the interval.
     pub(super) at: WallTime,
-    /// Missing if the node did not serve the workload.
+    /// `None` if the node did not serve the workload.
     pub(super) http: Option<Http>,
     pub(super) cpu_ms: Option<u64>,
-    /// At the last reading.
+    /// Memory usage at the last reading.
     pub(super) memory_bytes: Option<u64>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Http {
-    /// By the node whose replica has answered. The ingress's own answers have an empty name.
+    /// The counts by the node whose replica responded. Responses from the ingress itself have an empty name.
     pub(super) answered: BTreeMap<String, Answered>,
     pub(super) within: Within,
 }
@@ -73,21 +73,21 @@ pub(super) struct Answered {
     pub(super) errors: u64,
 }
 
-/// What one node knows of a workload's last hour.
+/// One node's data for a workload's last hour.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Part {
     /// The time of the node's last reading.
     pub(super) now: WallTime,
     /// The time of its first reading.
     pub(super) since: WallTime,
-    /// What its replica uses now.
+    /// The replica's current memory usage.
     pub(super) memory_bytes: Option<u64>,
-    /// The oldest first.
+    /// Oldest first.
     pub(super) samples: Vec<Sample>,
 }
 
 impl Part {
-    /// Bounds the part of another node that has arrived at `now`. If that node's clock is wrong, the part is moved by
+    /// Truncates a part that arrived from another node at `now`. If that node's clock is wrong, shifts the part by
     /// whole intervals.
     pub(crate) fn checked(mut self, now: WallTime) -> Self {
         let their_newest = interval_of(self.now);
@@ -110,13 +110,13 @@ impl Part {
         self
     }
 
-    /// Whether it has anything of the hour before `now`.
+    /// Whether the part has any samples from the hour before `now`.
     pub(crate) fn is_of_use(&self, now: WallTime) -> bool {
         self.samples.last().is_some_and(|sample| now.since(sample.at) < SPAN)
     }
 }
 
-/// The samples of a node. It has none of workloads that it has neither run nor served within the hour.
+/// A node's samples, for the workloads that it ran or served in the last hour.
 #[derive(Debug, Default)]
 pub(crate) struct History {
     since: WallTime,
@@ -130,8 +130,8 @@ impl History {
         self.last.as_ref().map(|last| last.at)
     }
 
-    /// Adds what has happened since the last reading to the interval of that reading. So the caller reads at the start of
-    /// each interval, and as often as it likes in between.
+    /// Adds the changes since the last reading to that reading's interval. The caller must therefore take a reading at
+    /// the start of each interval, and may take any number in between.
     pub(crate) fn record(&mut self, reading: Reading) {
         if let Some(last) = self.last.take() {
             let deadline = interval_of(last.at).after(INTERVAL + LATE_MAX);
@@ -149,7 +149,7 @@ impl History {
         self.last = Some(reading);
     }
 
-    /// What this node knows of a workload.
+    /// This node's data for a workload.
     pub(crate) fn part(&self, workload: &Name) -> Part {
         let replica = self.last.as_ref().and_then(|last| last.replica(workload));
         Part {
@@ -160,7 +160,7 @@ impl History {
         }
     }
 
-    /// The sample of the interval that `time` is in, which is the newest one.
+    /// The sample for the interval that contains `time`, which is always the newest sample.
     fn sample(&mut self, workload: &Name, time: WallTime) -> &mut Sample {
         let at = interval_of(time);
         let samples = self.samples.entry(workload.clone()).or_default();
@@ -195,7 +195,7 @@ impl History {
     }
 
     fn add_replicas(&mut self, last: &Reading, reading: &Reading) {
-        // The memory of a replica that has moved away within the interval must not be added to that of its successor.
+        // If a replica moved away during the interval, its memory must not be added to its successor's.
         for newest in self.samples.values_mut().filter_map(|samples| samples.last_mut()) {
             if newest.at == interval_of(last.at) {
                 newest.memory_bytes = None;
@@ -212,8 +212,8 @@ impl History {
     }
 }
 
-/// The CPU time between two readings of the same replica. The counter of another replica says nothing of this time: an
-/// adopted container may have run for months.
+/// The CPU time between two readings of the same replica. A different replica's counter is not comparable, because an
+/// adopted container may have been running for months.
 fn cpu_between(before: ReplicaUsage, after: ReplicaUsage) -> Option<u64> {
     if before.starts != after.starts {
         return None;
@@ -243,7 +243,7 @@ mod tests {
 
     #[test]
     fn cpu_time_goes_to_its_interval_and_never_gives_a_spike() {
-        // A reading is its second, the starts, and the counter. A sample is its second and its CPU time.
+        // A reading is (second, starts, counter). A sample is (second, CPU time).
         for (case, readings, expected) in [
             ("a reload", vec![(0, 1, 9_000), (30, 1, 9_100)], vec![(0, Some(100))]),
             ("a viewer", vec![(0, 1, 0), (7, 1, 5), (30, 1, 9), (31, 1, 10)], vec![(0, Some(9)), (30, Some(1))]),

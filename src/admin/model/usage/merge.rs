@@ -1,4 +1,5 @@
-//! Adds the parts of nodes up to the last hour of a workload. Other nodes may send any number, so no sum overflows.
+//! Merges the nodes' parts into a workload's usage for the last hour. Other nodes may send arbitrary numbers, so sums
+//! must not overflow.
 
 use std::{sync::Arc, time::Duration};
 
@@ -11,11 +12,11 @@ use super::{
     interval_of,
 };
 
-/// The shortest time over which the present is measured. While the newest interval is shorter, the one before it counts
-/// too, since one request in its first millisecond would otherwise be a thousand a second.
+/// The minimum period for measuring the current value. While the newest interval is shorter, the previous interval is
+/// included. Otherwise, one request in the first millisecond would count as a thousand per second.
 const PRESENT_MIN: Duration = Duration::from_secs(10);
 
-/// Whether a node sends its part.
+/// Whether a node is providing its part.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Contact {
     Answers,
@@ -28,17 +29,17 @@ pub(crate) enum Contact {
 pub(crate) struct Contributor {
     pub(crate) node: String,
     pub(crate) contact: Contact,
-    /// The last one that it has sent.
+    /// The last part that the node sent.
     pub(crate) part: Option<Arc<Part>>,
 }
 
-/// What a page is about.
+/// The parameters of a usage page.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Scope<'a> {
     pub(crate) now: WallTime,
-    /// When the workload was added. Earlier samples are those of a removed workload with the same name.
+    /// When the workload was added. Earlier samples belong to a removed workload with the same name.
     pub(crate) made: WallTime,
-    /// The node whose placement is picked.
+    /// The selected node, if any.
     pub(crate) on: Option<&'a str>,
     /// Whether the workload has an HTTP address now.
     pub(crate) has_http: bool,
@@ -50,17 +51,17 @@ impl Scope<'_> {
     }
 }
 
-/// A point while it is added up.
+/// The accumulator for one point.
 #[derive(Clone, Default)]
 struct Sum {
     point: Point,
-    /// The answers of all placements, which is what the histogram counts.
+    /// The number of responses from all placements, which is what the histogram counts.
     answers: u64,
     within: Within,
 }
 
 impl Sum {
-    /// Adds the counts that `node` has made in so many seconds.
+    /// Adds a sample that `node` counted over `seconds` seconds.
     fn add_counts(&mut self, scope: &Scope<'_>, node: &str, sample: &Sample, seconds: f64) {
         if let Some(http) = &sample.http {
             let requests = self.point.requests_per_second.get_or_insert(0.0);
@@ -102,7 +103,7 @@ impl Sum {
     }
 
     fn to_point(&self, at: WallTime) -> Point {
-        // More digits would only lengthen the page, which is sent each second.
+        // More digits would only enlarge the page, which is sent every second.
         let rounded = |value: f64| (value * 1_000.0).round() / 1_000.0;
         Point {
             at,
@@ -115,7 +116,7 @@ impl Sum {
     }
 }
 
-/// The page from the parts of these nodes.
+/// Builds the page from these nodes' parts.
 pub(crate) fn merge(scope: &Scope<'_>, contributors: &[Contributor]) -> Usage {
     let first = interval_of(scope.now).after(INTERVAL).before(SPAN);
     let mut usage = Usage { now: scope.now, on: scope.on.map(str::to_owned), ..Usage::default() };
@@ -145,7 +146,7 @@ pub(crate) fn merge(scope: &Scope<'_>, contributors: &[Contributor]) -> Usage {
             let index = sample.at.since(first).as_secs() / INTERVAL.as_secs();
             let Some(sum) = finished.get_mut(index as usize) else { continue };
             sum.add_counts(scope, node, sample, INTERVAL.as_secs_f64());
-            // A node that fell silent within the interval may have a successor at its end.
+            // A node that became unreachable during the interval may have had a successor by its end.
             if is_current || end <= part.now {
                 sum.add_memory(scope, node, sample.memory_bytes);
             }
@@ -181,7 +182,7 @@ mod tests {
         Scope { now: at(second), made: WallTime(0), on: None, has_http: false }
     }
 
-    /// So many requests that `placement` has answered, a tenth with errors, each within `ms`.
+    /// A sample in which `placement` served `requests` requests, each within `ms`, and a tenth of them failed.
     fn sample(second: u64, placement: &str, requests: u64, ms: u64) -> Sample {
         let answered = BTreeMap::from([(placement.to_owned(), Answered { requests, errors: requests / 10 })]);
         let within = REQUEST_BOUNDS_MS.map(|bound| if ms <= bound { requests } else { 0 });

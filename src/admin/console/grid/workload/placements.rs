@@ -1,4 +1,4 @@
-//! The grids of one workload's nodes: what runs where, and the epochs and votes behind that.
+//! The tables for one workload's nodes: where its replicas run, and the underlying epochs and votes.
 
 use postroad_api::status::workload::{ReplicaStatus, WorkloadStatus};
 use postroad_core::time::WallTime;
@@ -9,7 +9,7 @@ use crate::{
     model::query::Query,
 };
 
-/// A link to an actor of a node. `path` is its place below the node's supervisor.
+/// A link to an actor on a node. `path` is relative to the node's root supervisor.
 pub(in crate::console) fn actor(label: &str, path: &str, node: &str) -> Cell {
     cell(label).to(Target::Page(format!("/actor/node/{path}"), Query::default().with("node", node)))
 }
@@ -50,7 +50,7 @@ fn state(replica: Option<&ReplicaStatus>) -> State {
     }
 }
 
-/// The sentence on a replica that is not healthy yet lacks the reason, which is added here.
+/// A replica's progress. If the replica is not healthy yet, this adds the reason, which the progress text omits.
 fn describe(progress: &str, replica: Option<&ReplicaStatus>) -> Cell {
     let mut lines = vec![cell(progress)];
     if let Some(replica) = replica
@@ -74,7 +74,7 @@ fn services(replica: &ReplicaStatus) -> Cell {
     Cell::list(lines).layout(Layout::Wrap)
 }
 
-/// The actor that runs a replica, and the one that checks its health.
+/// Links to the actor that runs a replica and to the actor that checks its health.
 fn actors(status: &WorkloadStatus, node: &str) -> Cell {
     let name = &status.name;
     let runner = if status.voters.is_empty() { "placement" } else { "claimant" };
@@ -103,7 +103,7 @@ fn troubles(status: &WorkloadStatus, now: WallTime) -> Vec<Cell> {
     lines.into_iter().map(|line| cell(line).style(CellStyle::Warn)).collect()
 }
 
-/// The nodes that may run it, each with the epoch of its replica.
+/// The nodes that may run the workload, each with the epoch of its replica.
 pub(in crate::console) fn candidates(status: &WorkloadStatus) -> Grid {
     Grid::default()
         .of(&status.candidates)

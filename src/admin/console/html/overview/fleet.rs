@@ -1,4 +1,4 @@
-//! The content of the picture of the fleet: hosts by site, and what each of them runs and carries.
+//! Computes the content of the cluster diagram: hosts grouped by site, with the workloads and links on each host.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -18,29 +18,29 @@ use crate::model::{
     overview::{NodeCard, Overview},
 };
 
-/// The most hosts that are drawn in full, which is about a screen of them. The others are small tiles.
+/// The maximum number of hosts drawn in full, which fills about one screen. The rest are drawn as small tiles.
 const FULL_MAX: usize = 24;
 
-/// For this long a replica is new, and a failure is recent. The end of a failover stays in the picture as long.
+/// How long a replica counts as new and a failure as recent. A completed failover stays visible for this long.
 const RECENT: Duration = Duration::from_mins(1);
 
-/// What a workload does on a host. Those that need attention come first.
+/// A workload's state on a host. States that need attention sort first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Presence {
-    /// It ran on a host that does not answer, and no longer counts as running there.
+    /// It ran on a host that is not responding, and no longer counts as running there.
     Lost,
     Down,
     Unhealthy,
-    /// Its host does not answer but its replica still counts, or no leader knows.
+    /// Its host is not responding but the replica still counts, or there is no leader to report on it.
     Unknown,
     Starting,
-    /// The host is about to get it.
+    /// It is about to start on this host.
     Next,
     Stopping,
-    /// It has begun to run recently.
+    /// It started recently.
     Started,
     Running,
-    /// The host gets copies of its data.
+    /// The host receives copies of its data.
     Standby,
     Stopped,
 }
@@ -61,10 +61,10 @@ pub(super) struct Host<'a> {
     pub(super) is_full: bool,
 }
 
-/// Why a host of a large fleet is drawn in full, the best reason first.
+/// Why a host in a large cluster is drawn in full, in order of priority.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Interest {
-    /// One of its workloads is not at rest.
+    /// One of its workloads is failing or changing state.
     Workload,
     Silent,
     Trouble,
@@ -93,7 +93,7 @@ impl Host<'_> {
 
 #[derive(Debug)]
 pub(super) struct Site<'a> {
-    /// The last site may have no name. It has the hosts that belong to no other.
+    /// The last site may be unnamed. It holds the hosts that belong to no other site.
     pub(super) name: Option<&'a str>,
     pub(super) hosts: Vec<Host<'a>>,
 }
@@ -101,12 +101,12 @@ pub(super) struct Site<'a> {
 #[derive(Debug)]
 pub(super) struct Fleet<'a> {
     pub(super) sites: Vec<Site<'a>>,
-    /// The workloads that are on no host.
+    /// The workloads that are not on any host.
     pub(super) unplaced: Vec<Chip<'a>>,
 }
 
 pub(super) fn arrange<'a>(overview: &'a Overview, workloads: &'a [WorkloadStatus], links: &'a [Link]) -> Fleet<'a> {
-    // An operator's machine is a member, but no host.
+    // An operator's machine is a member, but not a host.
     let cards = overview.cards.iter().filter(|card| card.roles != [Role::Operator]);
     let host = |card: &'a NodeCard| Host {
         card,
@@ -121,7 +121,7 @@ pub(super) fn arrange<'a>(overview: &'a Overview, workloads: &'a [WorkloadStatus
     Fleet { sites: group_by_site(hosts), unplaced }
 }
 
-/// Puts each workload on its hosts, and returns those that have none.
+/// Assigns each workload to its hosts, and returns the workloads that have no host.
 fn add_chips<'a>(hosts: &mut [Host<'a>], workloads: &'a [WorkloadStatus], now: WallTime) -> Vec<Chip<'a>> {
     let cards: Vec<&NodeCard> = hosts.iter().map(|host| host.card).collect();
     let indexes = cards.iter().enumerate().map(|(index, card)| (card.name.as_str(), index)).collect_map();
@@ -148,7 +148,7 @@ fn add_chips<'a>(hosts: &mut [Host<'a>], workloads: &'a [WorkloadStatus], now: W
     unplaced
 }
 
-/// The nodes on which a workload may have to be drawn. Trying every host would take hosts times workloads steps.
+/// The nodes on which a workload might be drawn. This avoids checking every pair of host and workload.
 fn named_nodes(workload: &WorkloadStatus) -> impl Iterator<Item = &str> {
     let mut nodes: Vec<&String> = workload.replicas.iter().map(|replica| &replica.node).collect();
     nodes.extend(workload.starting.iter().chain(&workload.ran_last).chain(&workload.unfenced).chain(&workload.next));
@@ -205,8 +205,8 @@ fn presence_of_replica(replica: &ReplicaStatus, has_failed: bool, now: WallTime)
     }
 }
 
-/// Whether a silent node had one of several replicas. The unreached nodes may also be voters and spares, so they count
-/// only if as many replicas are missing.
+/// Whether an unreachable node ran one of several replicas. Unreached nodes may also be voters or spares, so they only
+/// count if at least that many replicas are missing.
 fn has_lost_replica(workload: &WorkloadStatus, card: &NodeCard) -> bool {
     let is_unreached = workload.unreached.iter().any(|(node, _)| *node == card.name);
     let missing = (workload.wanted as usize).saturating_sub(workload.replicas.len() + workload.starting.len());
@@ -214,7 +214,7 @@ fn has_lost_replica(workload: &WorkloadStatus, card: &NodeCard) -> bool {
     workload.unfenced.contains(&card.name) || (is_unreached && is_missed)
 }
 
-/// How a workload is drawn where it has no replica.
+/// A workload's state on a host where it has no replica.
 const fn absence(workload: &WorkloadStatus) -> Presence {
     match workload.state {
         WorkloadState::Running | WorkloadState::Degraded | WorkloadState::Down => Presence::Down,
@@ -234,7 +234,7 @@ fn choose_full(hosts: &mut [Host<'_>]) {
     }
 }
 
-/// A host's site is its zone, or else its power supply, which is what `setup --site` sets.
+/// Groups hosts by their zone, or by their power supply if they have no zone. `setup --site` sets the power supply.
 fn group_by_site(hosts: Vec<Host<'_>>) -> Vec<Site<'_>> {
     let is_large = hosts.len() > FULL_MAX;
     let mut sizes = BTreeMap::<&str, usize>::new();
@@ -245,8 +245,8 @@ fn group_by_site(hosts: Vec<Host<'_>>) -> Vec<Site<'_>> {
     let mut others = Vec::new();
     for host in hosts {
         let card = host.card;
-        // By default `setup` names a site after its only host. A frame around that host would say nothing, and a frame
-        // around each host of a large fleet would take too much room.
+        // By default, `setup` names a site after its only host. A frame around that host would add nothing, and a frame
+        // around every host of a large cluster would take too much space.
         match site_of(card).filter(|name| sizes[name] > 1 || (!is_large && *name != card.name)) {
             Some(name) => named.entry(name).or_default().push(host),
             None => others.push(host),
@@ -270,7 +270,7 @@ pub(super) mod tests {
     use super::*;
     use crate::model::{diagnosis::tests::fleet, fleet_checks::tests::card};
 
-    /// The workload `shop`, which is down unless these fields say otherwise.
+    /// The workload `shop`, which is down unless `fields` overrides that.
     pub(crate) fn workload(fields: &Value) -> WorkloadStatus {
         let mut status = json!({
             "name": "shop", "state": "down", "copies": [], "wanted": 1, "candidates": [], "voters": [],
@@ -288,7 +288,7 @@ pub(super) mod tests {
         json!({ "node": node, "epoch": 1, "since": since, "obstacle": obstacle, "is_old": false, "usage": usage })
     }
 
-    /// A fleet of the hosts `n0`, `n1` and so on.
+    /// A cluster with the hosts `n0`, `n1` and so on.
     pub(crate) fn hosts(count: usize) -> Overview {
         Overview { cards: (0..count).map(|number| card(&format!("n{number}"), 0)).collect(), ..fleet() }
     }
@@ -318,7 +318,7 @@ pub(super) mod tests {
                 json!({ "state": "running", "copies": [replica("n2", 900, None)], "unfenced": ["n0"] }),
                 "n0 Lost, n2 Running",
             ),
-            // A silent voter has lost nothing.
+            // An unreachable voter did not lose a replica.
             (json!({ "unreached": [["n0", ""]], "voters": votes_for("n1") }), "nowhere Down"),
             (json!({ "copies": [replica("n1", 900, unready)] }), "n1 Unhealthy"),
             (json!({ "copies": [replica("n1", 2, unready)], "candidates": failed }), "n1 Unhealthy"),

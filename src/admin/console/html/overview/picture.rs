@@ -1,4 +1,4 @@
-//! The picture of the fleet as HTML. Every state has a word or a sign beside its colour.
+//! Renders the cluster diagram as HTML. Every state has a label or symbol in addition to its color.
 
 use maud::{Markup, html};
 use postroad_actors::{problem::Severity, relays::status::RelayState};
@@ -17,10 +17,10 @@ use crate::{
     model::{answers::Condition, links::Link, query::Query},
 };
 
-/// The workloads that a host shows, those that need attention first.
+/// How many workloads are shown per host. Those that need attention come first.
 const CHIPS_SHOWN: usize = 8;
 
-/// The links that a relay shows, the worst and the busy ones first.
+/// How many links are shown per relay. The least healthy and the busy links come first.
 const LINKS_SHOWN: usize = 4;
 
 pub(super) fn draw(fleet: &Fleet<'_>) -> Markup {
@@ -80,7 +80,7 @@ fn draw_host(host: &Host<'_>) -> Markup {
     }
 }
 
-/// The keyboard passes over the tiles, since the table of nodes has the same links.
+/// Draws a host as a small tile. Keyboard navigation skips tiles, because the node table has the same links.
 fn draw_tile(host: &Host<'_>) -> Markup {
     let card = host.card;
     let needs_attention = card.silent()
@@ -101,7 +101,7 @@ fn draw_tile(host: &Host<'_>) -> Markup {
     }
 }
 
-/// The class of a chip, and the word behind its name.
+/// A chip's CSS class, and the label after its name.
 const fn describe(presence: Presence) -> (&'static str, &'static str) {
     match presence {
         Presence::Lost => ("lost", "lost"),

@@ -1,4 +1,4 @@
-//! The operations that fit the present state of a workload.
+//! Selects the operations that are available in a workload's current state.
 
 use postroad_api::status::workload::{DataCause, DataStatus, WorkloadState, WorkloadStatus, restore::MomentKind};
 
@@ -10,14 +10,14 @@ use crate::{
     },
 };
 
-/// Each with the label of its button. Those that end a trouble come first.
+/// The available operations and their button labels. Operations that resolve a problem come first.
 pub(super) fn offered(
     workload: &Workload,
     status: &WorkloadStatus,
     history: Option<&WorkloadHistory>,
 ) -> Vec<(&'static str, Operation)> {
     let mut offered = Vec::new();
-    // A workload that is being given back refuses every order.
+    // A workload whose original is being released rejects every operation.
     if status.original.as_ref().is_some_and(|original| original.state.is_ending()) {
         return offered;
     }
@@ -71,7 +71,7 @@ const fn is_promotion(cause: DataCause) -> bool {
     matches!(cause, DataCause::Promotion | DataCause::AutomaticPromotion)
 }
 
-/// While the owner answers and has its data, a promotion is refused, since a move loses nothing.
+/// Whether the owner is lost. Promotion is rejected while the owner responds and has its data, as a move loses nothing.
 fn lacks_owner(data: &DataStatus) -> bool {
     data.is_unreachable(&data.owner) || data.loss().is_some() || data.is_doubted
 }
@@ -83,7 +83,7 @@ fn has_failure(status: &WorkloadStatus) -> bool {
         || status.failed_command().is_some()
 }
 
-/// Data moves also while its workload is stopped.
+/// Whether the workload can be moved. Data can be moved even while the workload is stopped.
 fn can_move(workload: &Workload, status: &WorkloadStatus) -> bool {
     let has_something_to_move = status.is_wanted() || status.data.is_some();
     has_something_to_move && workload.spec.policy.mode().can_be_moved() && status.candidates.len() > 1

@@ -1,4 +1,5 @@
-//! The page of one workload: first whether it runs and where it is reached, then why, and last what it can return to.
+//! The page for one workload. It shows the workload's state and addresses first, then the details behind them, and
+//! finally its restore points and revisions.
 
 use std::collections::BTreeSet;
 
@@ -26,10 +27,10 @@ use crate::{
     model::{losses, query::Query, survival},
 };
 
-/// The ingress actors that are linked. Every node of a large fleet may serve a URL.
+/// How many ingress actors are linked. In a large cluster, every node may serve a URL.
 const INGRESSES_SHOWN: usize = 3;
 
-/// The whole page. `leader` is the node whose planner decides, if one is known.
+/// Renders the full page. `leader` is the node that runs the planner, if known.
 pub(in crate::console) fn render(
     workload: &Workload,
     leader: Option<&str>,
@@ -69,7 +70,7 @@ pub(in crate::console) fn render(
     }
 }
 
-/// The parts above the charts.
+/// Renders the sections above the charts.
 pub(super) fn top(
     workload: &Workload,
     leader: Option<&str>,
@@ -104,7 +105,8 @@ pub(super) fn top(
             h2 { "What it survives" }
             ul { @for line in survives(status) { li { (line) } } }
         }
-        // It stays while empty. Otherwise the script would move the sections below, and the log would scroll back.
+        // Keep this section even when empty. Otherwise live updates would move the sections below, and reset the log's
+        // scroll position.
         section #progress hidden[operations.is_empty()] {
             @for block in &operations { div.now { (block) } }
             (deciders(planner(leader).into_iter().collect(), query))
@@ -124,7 +126,7 @@ pub(super) fn top(
     }
 }
 
-/// The cluster's clock is preferred, since the console may run on another machine.
+/// The current time. Prefers the cluster's clock, because the console may run on another machine.
 fn time_of(history: Option<&WorkloadHistory>) -> WallTime {
     history.map_or_else(format::now, |history| history.now)
 }
@@ -141,13 +143,13 @@ fn actor_on(kind: &str, path: &str, node: &str) -> Cell {
     actor(&format!("{kind} on {node}"), path, node)
 }
 
-/// The line that ends a part, with the actors that decide it.
+/// The footer of a section, which links to the actors responsible for it.
 fn deciders(actors: Vec<Cell>, query: &Query) -> Markup {
     let all = actors.into_iter().reduce(|all, actor| all.and(", ").and(actor));
     html! { @if let Some(all) = &all { p.note.deciders { "Actors: " (parts(all, query)) } } }
 }
 
-/// Whether a browser can open an address. No other scheme becomes a link, since the text comes from another node.
+/// Whether an address can be rendered as a link. Only HTTP and HTTPS are allowed, as the text comes from another node.
 fn is_link(address: &str) -> bool {
     (address.starts_with("http://") || address.starts_with("https://")) && !address.contains('*')
 }
@@ -183,7 +185,7 @@ fn survives(status: &WorkloadStatus) -> Vec<String> {
     vec![why.to_owned()]
 }
 
-/// The nodes that run it, and those that may have run it before. The cause of a failover is in the log of the latter.
+/// The nodes that run the workload or may have run it before. The cause of a failover is in a former node's log.
 fn nodes_with_output(workload: &Workload) -> BTreeSet<&str> {
     let mut nodes: Vec<&String> = workload.spec.on.iter().collect();
     if let Some(status) = &workload.status {
@@ -201,7 +203,7 @@ fn services(workload: &Workload) -> BTreeSet<&str> {
     project.flat_map(|project| project.images.keys()).map(String::as_str).collect_set()
 }
 
-/// A row of links that each set `key` in the page's query. It is left out if there is nothing to choose.
+/// A row of links that each set the query parameter `key`. It is omitted if there is nothing to choose from.
 fn choices<'a>(label: &str, key: &str, mut values: BTreeSet<&'a str>, workload: &str, query: &'a Query) -> Markup {
     let chosen = query.get(key);
     if !chosen.is_empty() {
@@ -243,7 +245,7 @@ fn copies(status: &WorkloadStatus, leader: Option<&str>, now: WallTime, query: &
     }
 }
 
-/// The buttons that delete what a promotion or a restore has set aside.
+/// The buttons that delete the data that a promotion or a restore set aside.
 fn deletions(status: &WorkloadStatus, query: &Query) -> Markup {
     let name = status.name.as_str();
     let mut buttons = Cell::default();
@@ -281,7 +283,7 @@ fn revisions(history: &WorkloadHistory) -> grid::Grid {
     grid::rollout::revisions(history, "runs", change).class("traffic")
 }
 
-/// When each revision began to replace another one, in a rollout or in a rollback.
+/// When each revision started to replace another, in either a rollout or a rollback.
 pub(in crate::console) fn deploys(workload: &Workload) -> Vec<(WallTime, u32)> {
     let mut deploys = Vec::new();
     for rollout in &workload.rollouts {

@@ -1,4 +1,4 @@
-//! What is being done to a workload, step by step: a rollout, a move, a promotion, a restore or an adoption.
+//! Shows the step-by-step progress of an operation on a workload: a rollout, move, promotion, restore or adoption.
 
 use maud::{Markup, html};
 use postroad_api::status::workload::{
@@ -10,7 +10,7 @@ use postroad_host::output::format::relative_time;
 
 use crate::{api::types::WorkloadSpec, console::grid::State};
 
-/// One block for each operation that runs, and for a rollout that has failed.
+/// One block for each operation in progress, and for a failed rollout.
 pub(super) fn operations(spec: &WorkloadSpec, status: &WorkloadStatus, now: WallTime) -> Vec<Markup> {
     let mut blocks = Vec::new();
     if let Some(original) = &status.original {
@@ -32,7 +32,7 @@ pub(super) fn operations(spec: &WorkloadSpec, status: &WorkloadStatus, now: Wall
     blocks
 }
 
-/// The steps in their order, of which the one at `current` runs.
+/// Renders an ordered list of steps, and highlights the step at index `current`.
 fn steps(names: &[String], current: usize) -> Markup {
     html! {
         ol.stages {
@@ -84,7 +84,7 @@ fn rollout_steps(spec: &WorkloadSpec, status: &WorkloadStatus, rollout: &Rollout
     steps(&names, current)
 }
 
-/// How far each node has come on the way to the revision `target`.
+/// Each node's progress toward the revision `target`.
 fn replicas(status: &WorkloadStatus, target: u32) -> Markup {
     let mut nodes = Vec::new();
     for replica in &status.replicas {

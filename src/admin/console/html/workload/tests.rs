@@ -1,4 +1,4 @@
-//! Tests of the page of one workload.
+//! Tests for the workload detail page.
 
 use maud::Markup;
 use postroad_core::time::WallTime;
@@ -23,7 +23,7 @@ fn rollout(state: &str) -> Value {
     })
 }
 
-/// A workload that runs on `a` and could run on `b`, with these fields of its status replaced.
+/// A workload that runs on `a` and could run on `b`. `changes` overrides fields of its status.
 fn shop(changes: &Value) -> Workload {
     let mut status = json!({
         "name": "shop", "state": "running", "copies": [replica("a")], "wanted": 1, "failover": "fast",
@@ -33,7 +33,7 @@ fn shop(changes: &Value) -> Workload {
     serde_json::from_value(json!({ "name": "shop", "spec": {}, "made": 0, "changed": 1, "status": status })).unwrap()
 }
 
-/// Revision 3 is the current one, and revision 2 was never proven.
+/// Revision 3 is current, and revision 2 was never proven.
 fn history() -> WorkloadHistory {
     let history = json!({
         "name": "shop", "now": 60_000, "current": 3, "rollback_target": 1, "rollouts": [],
