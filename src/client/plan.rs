@@ -10,7 +10,7 @@
 //! | Merge a workload's flags and pin its images | [`draft`], [`images`], [`mounts`], [`jobs`], [`failover`] |
 //! | Describe an update to a Compose project | [`update`], `gaps` |
 //! | Plan and execute | This module |
-//! | Wait for the change to take effect | [`rollout`], [`data`], `restore`, `backups`, [`wait`], [`goal`], [`outcome`] |
+//! | Wait for the result | [`rollout`], [`data`], `restore`, `backups`, [`wait`], [`goal`], [`outcome`] |
 
 #[doc(hidden)]
 pub mod backups;
