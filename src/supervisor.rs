@@ -1,14 +1,15 @@
-//! The supervisor: the process that `postroad node` and `postroad balancer database` become. It runs the command again
-//! as its worker, replaces that worker, and holds the sockets in between. `docs/design/handover.md` has the reasons.
+//! The supervisor process, which `postroad node` and `postroad balancer database` turn into. It runs the same command
+//! again as its worker, replaces the worker when needed, and holds the sockets in between. `docs/design/handover.md`
+//! explains the design.
 //!
-//! It has one thread and no runtime, and waits only in `poll`.
+//! The supervisor has a single thread and no async runtime, and blocks only in `poll`.
 //!
-//! - `life`: its loop; a worker's start, notes and end
-//! - `reload`: the steps from one worker to the next
-//! - `state`: what it knows, and how that crosses `execve`
-//! - `worker`: one worker's process
-//! - `program`: the file of a program, held open
-//! - `clock`: time in which the supervisor has run
+//! - `life`: the main loop, which starts workers and handles their messages and exits
+//! - `reload`: the steps that replace one worker with the next
+//! - `state`: the supervisor's state, and how it is preserved across `execve`
+//! - `worker`: a handle to one worker process
+//! - `program`: an open handle to a binary
+//! - `clock`: a clock that counts only the time during which the supervisor was running
 
 mod clock;
 mod life;
@@ -33,7 +34,7 @@ use self::{
     state::{Setup, State},
 };
 
-/// A process that is to become a supervisor.
+/// The settings for turning this process into a supervisor.
 pub(crate) struct Plan {
     own: Program,
     was_root: bool,
@@ -48,8 +49,8 @@ fn failed(error: io::Error) -> Failure {
 }
 
 impl Plan {
-    /// For workers that run this process's own command. Call it before the configuration is read, and before the user
-    /// changes.
+    /// Creates a plan whose workers run this process's own command. Call it before reading the configuration and before
+    /// switching users.
     pub(crate) fn new() -> Result<Self, Failure> {
         pinned::begin(pinned::Texts::default());
         let own = Program::own().map_err(failed)?;
@@ -57,15 +58,17 @@ impl Plan {
         Ok(Self { own, was_root: geteuid().is_root(), arguments, environment: Vec::new() })
     }
 
-    /// For workers that run another command, with further variables.
+    /// Makes the workers run a different command, with additional environment variables.
     pub(crate) fn running(self, arguments: Vec<OsString>, environment: Vec<(String, String)>) -> Self {
         Self { arguments, environment, ..self }
     }
 
-    /// Becomes the supervisor. `data` is the directory of a node, where an update may have installed another program.
+    /// Turns this process into the supervisor. `data` is a node's data directory, in which an update may have installed
+    /// another binary.
     pub(crate) fn supervise(self, data: Option<PathBuf>) -> Result<Infallible, Failure> {
         let Self { own, was_root, arguments, environment } = self;
-        // The directory may hold the program to run, so the worker's own check of its owner would come too late.
+        // Check the directory's owner now. It may contain the binary to run, so the worker's own check would be too
+        // late.
         data.as_deref().map(DataDirectory::check).transpose()?;
         life::block_signals().map_err(failed)?;
         crate::boot::raise_open_files();
@@ -84,12 +87,12 @@ impl Plan {
         }
         let launch = Launch { was_root, data, ..Launch::default() };
         let state = State::new(own.path.clone(), arguments, environment, launch, current);
-        // Executing the program again frees the memory and the threads that this command has needed so far.
+        // Re-execute the binary to free the memory and threads that this command has used so far.
         state.execute(&own).map_err(failed)
     }
 }
 
-/// Runs the supervisor, if this process has just been executed as one.
+/// Runs the supervisor if this process was just re-executed as one.
 pub(crate) fn resume() -> Option<ExitCode> {
     let supervisor = State::inherit()?.and_then(Supervisor::new);
     Some(match supervisor {
@@ -98,8 +101,8 @@ pub(crate) fn resume() -> Option<ExitCode> {
     })
 }
 
-/// Stops a worker from passing on the capabilities that it has inherited from its supervisor. Call it before starting
-/// threads.
+/// Prevents a worker from passing on the capabilities that it inherited from its supervisor. Call it before starting
+/// any threads.
 pub(crate) fn enter_worker(launch: &Launch) -> Result<(), Failure> {
     if launch.was_root && !geteuid().is_root() {
         owner::withhold_capabilities().map_err(failed)?;

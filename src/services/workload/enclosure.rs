@@ -1,8 +1,8 @@
-//! What surrounds the containers of a replica, so that they can be stopped without their engine: their cgroups, and the
-//! gate. The gate is a directory that each container mounts, so no container starts once it is gone.
+//! The cgroups and the gate that let a replica's containers be stopped without the engine. The gate is a directory that
+//! every container mounts, so no container can start once it is gone.
 //!
-//! Containers that outlast their replica name the same gate and cgroup under each keeper. Their gate is then a link,
-//! which each keeper points at a directory of its own. So no keeper can close or remove the gate of the next one.
+//! Persistent containers, which outlive their replica, refer to the same gate and cgroup under every keeper. Their gate
+//! is a symlink that each keeper points at its own directory, so a keeper cannot close or remove its successor's gate.
 
 use std::{
     fs::{self, DirBuilder},
@@ -23,49 +23,52 @@ use serde::{Deserialize, Serialize};
 
 use super::cgroup::Cgroup;
 
-/// A reboot empties `/run`, and so closes every gate.
+/// A reboot clears `/run`, which closes every gate.
 const GATES: &str = "/run/postroad-gates";
 
-/// The cgroup around those of all replicas, for the drivers cgroupfs and systemd.
+/// The parent cgroup of all replicas, for the cgroupfs driver and for the systemd driver.
 pub(super) const PARENT: &str = "postroad";
 pub(super) const PARENT_SLICE: &str = "postroad.slice";
 
-/// How often, and at which interval, a keeper kills what is left in a lasting cgroup before it gives up.
+/// How many times, and at what interval, a keeper tries to kill the leftovers in a persistent cgroup before it gives
+/// up.
 const CLEAR_TRIES: u32 = 200;
 const CLEAR_INTERVAL: Duration = Duration::from_millis(10);
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Enclosure {
-    /// A single container that was adopted has none.
+    /// An adopted single container has no gate.
     pub(super) gate: Option<Gate>,
-    /// One around all containers behind the gate, if there is a gate, and then one for each container of an original.
+    /// The cgroup of all containers behind the gate, if there is a gate, followed by one cgroup for each original
+    /// container.
     pub(super) groups: Vec<PathBuf>,
-    /// This keeper's own directory, if it shares the path of its gate with earlier and later keepers.
+    /// This keeper's own directory, if the gate's path is shared with earlier and later keepers.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) lasting_home: Option<PathBuf>,
 }
 
-/// A dash would nest slices.
+/// Replaces the dashes in the workload's name, because systemd treats a dash as nesting slices.
 fn slice_safe(replica: &ReplicaId) -> String {
     replica.workload.as_str().replace('-', "_")
 }
 
-/// The keeper's pid tells the replicas of several nodes apart.
+/// Returns the name of this keeper's gate and cgroup. The PID distinguishes the replicas of multiple nodes on one host.
 fn own_name(replica: &ReplicaId) -> String {
     format!("{}_{}_{}", slice_safe(replica), replica.epoch.0, std::process::id())
 }
 
 impl Enclosure {
-    /// Names a gate and a cgroup below `root` for this keeper, and makes nothing yet.
+    /// Chooses the paths of this keeper's gate and its cgroup under `root`, without creating anything.
     pub(super) fn gated(replica: &ReplicaId, driver: CgroupDriver, root: &Path) -> Self {
         let name = own_name(replica);
         Self::named(&name, format!("{GATES}/{name}/gate"), driver, root)
     }
 
-    /// The same for containers that outlast their replica. Keepers with the same `identity` get the same paths.
+    /// Like [`Self::gated`], for persistent containers. Keepers with the same `identity` get the same paths.
     pub(super) fn lasting(replica: &ReplicaId, identity: &str, driver: CgroupDriver, root: &Path) -> Self {
         let digest = postroad_trust::sha256(&[identity.as_bytes()]);
-        // With the letter, the cgroup never counts as left over. Its removal could hit the next keeper's containers.
+        // The `p` keeps the cgroup from ever counting as left over. Removing it could affect the next keeper's
+        // containers.
         let name = format!("{}_p{}", slice_safe(replica), HEXLOWER.encode(&digest[..8]));
         let lasting_home = Some(Path::new(GATES).join(own_name(replica)));
         Self { lasting_home, ..Self::named(&name, format!("{GATES}/{name}"), driver, root) }
@@ -87,32 +90,33 @@ impl Enclosure {
         &self.groups[usize::from(self.gate.is_some()).min(self.groups.len())..]
     }
 
-    /// The cgroups in which something may run. The cgroup of a stopped original is left out: it is a seal, or about to
-    /// be one.
+    /// Returns the cgroups in which processes may be running. A stopped original's cgroup is excluded, because it is a
+    /// seal or is about to become one.
     pub(super) fn in_use(&self) -> Vec<PathBuf> {
         let has_stopped = |group: &PathBuf| self.originals().contains(group) && Cgroup::at(group.clone()).is_empty();
         self.groups.iter().filter(|group| !has_stopped(group)).cloned().collect()
     }
 
-    /// The directory that has the gate's files.
+    /// Returns the directory that contains the gate's files.
     fn home(&self) -> Option<&Path> {
         self.lasting_home.as_deref().or_else(|| Path::new(&self.gate.as_ref()?.directory).parent())
     }
 
-    /// Whether a lasting gate leads to the directory of another keeper. That keeper has found this one's gate closed
-    /// and the cgroup empty, or was there first. Either way, what runs in the cgroups is its own.
+    /// Returns whether a persistent gate points to another keeper's directory. That keeper either came first, or found
+    /// this keeper's gate closed and the cgroup empty. In both cases, whatever runs in the cgroups belongs to the other
+    /// keeper.
     fn belongs_to_another(&self) -> bool {
         let Some(gate) = &self.gate else { return false };
         let Some(own) = self.lasting_home.as_deref().and_then(Path::file_name) else { return false };
         fs::read_link(&gate.directory).is_ok_and(|target| target.parent().and_then(Path::file_name) != Some(own))
     }
 
-    /// The name of the slice, if systemd makes the cgroup.
+    /// Returns the slice's name if systemd manages the cgroup.
     pub(super) fn slice(&self) -> Option<&str> {
         self.gate.as_ref().map(|gate| gate.cgroup_parent.as_str()).filter(|parent| !parent.starts_with('/'))
     }
 
-    /// Opens the gate, once `fill` has made its directory. It makes the cgroup too, unless systemd does.
+    /// Opens the gate after `fill` has created its directory. Also creates the cgroup, unless systemd does that.
     pub(super) fn open(&self, fill: impl FnOnce(&Path) -> io::Result<()>, limits: Limits) -> io::Result<()> {
         let Some(gate) = &self.gate else { return Ok(()) };
         let Some(home) = self.home() else { return Ok(()) };
@@ -122,8 +126,8 @@ impl Enclosure {
         if self.lasting_home.is_some() {
             clear(gate)?;
         }
-        // The link's target leads through this process's directory in /proc. So the gate also closes when the keeper
-        // dies, even if no node is left to close it.
+        // The symlink resolves through this process's /proc directory, so the gate closes when the keeper dies, even if
+        // there is no node left to close it.
         symlink(format!("/proc/{}/../..{}", std::process::id(), open.display()), &gate.directory)?;
         if self.slice().is_none() {
             Cgroup::make(Path::new(&gate.cgroup))?.limit_nested(limits);
@@ -131,7 +135,7 @@ impl Enclosure {
         Ok(())
     }
 
-    /// Returns whether the gate is closed now. Containers that run keep what they have mounted.
+    /// Closes the gate, and returns whether it is now closed. Running containers keep their mounts.
     pub(super) fn close(&self) -> bool {
         let Some(home) = self.home() else { return true };
         fs::rename(home.join("open"), home.join("closed"))
@@ -139,10 +143,10 @@ impl Enclosure {
             .is_none_or(|error| error.kind() == io::ErrorKind::NotFound)
     }
 
-    /// Kills all containers, and returns whether it is proved that none is left and none can start.
+    /// Kills all containers. Returns `true` only if it is certain that none is left and none can start.
     ///
-    /// The order is the proof. A runtime enters the cgroup before it mounts, so a start that is under way is either
-    /// killed or finds no gate.
+    /// The proof depends on closing the gate first. A runtime enters the cgroup before it sets up mounts, so a start
+    /// that is in progress is either killed or finds no gate.
     pub(super) fn kill(&self) -> bool {
         let is_closed = self.close();
         if self.belongs_to_another() {
@@ -154,7 +158,8 @@ impl Enclosure {
         is_closed && self.cgroups().all(|group| group.is_empty())
     }
 
-    /// Removes the gate's files, after the proof. They would go at the next boot anyway.
+    /// Removes the gate's files once the replica is proven gone. Errors are ignored, because a reboot removes them
+    /// anyway.
     pub(super) fn remove_gate(&self) {
         if let Some(gate) = &self.gate
             && self.lasting_home.is_some()
@@ -180,16 +185,17 @@ impl Enclosure {
     }
 }
 
-/// Proves that nothing of an earlier keeper is left behind a lasting gate, and frees the gate's path.
+/// Verifies that no earlier keeper's processes remain behind a persistent gate, and frees the gate's path.
 fn clear(gate: &Gate) -> io::Result<()> {
-    // This follows the link, which leads nowhere once its keeper has closed the gate or died.
+    // This follows the symlink, which dangles once its keeper has closed the gate or died.
     if Path::new(&gate.directory).exists() {
         return Err(io::Error::other("another keeper has it open"));
     }
     let group = Cgroup::at(gate.cgroup.clone().into());
     for _ in 0..CLEAR_TRIES {
         if group.is_empty() {
-            // A keeper may have died during a freeze. The cgroup may also not exist yet.
+            // Thaw the cgroup in case a keeper died during a freeze. Ignore errors, because the cgroup may not exist
+            // yet.
             let _ = group.freeze(false);
             return match fs::remove_file(&gate.directory) {
                 Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
@@ -202,7 +208,7 @@ fn clear(gate: &Gate) -> io::Result<()> {
     Err(io::Error::other("processes of an earlier replica are left"))
 }
 
-/// Whether a keeper has given this name to a cgroup or a slice, and its replica has ended.
+/// Returns whether this cgroup or slice was named by a keeper whose replica has since stopped.
 pub(super) fn is_left_over(cgroup: &str) -> bool {
     let in_slice = cgroup.strip_prefix(PARENT).and_then(|rest| rest.strip_prefix('-')?.strip_suffix(".slice"));
     let name = in_slice.unwrap_or(cgroup);

@@ -1,4 +1,5 @@
-//! Reads variables in the format of systemd's `EnvironmentFile=`. No message quotes the file, which may hold passwords.
+//! Parses environment files in the format of systemd's `EnvironmentFile=`. Messages never quote the file, because it
+//! may contain passwords.
 
 use std::{collections::BTreeMap, io, iter::Peekable, mem, path::Path, str::Chars};
 
@@ -7,12 +8,12 @@ use postroad_host::input::read_text;
 
 use super::message::StartError;
 
-/// Linux passes a program some 2 MiB of arguments and variables together.
+/// Linux limits a program's arguments and environment to about 2 MiB in total.
 const FILE_BYTES_MAX: u64 = 1 << 20;
 
 const BLANKS: [char; 2] = [' ', '\t'];
 
-/// The variables of a workload's environment file. Warnings go to the replica's output.
+/// Reads a workload's environment file. Warnings are written to the replica's output.
 pub(super) fn read(setting: &str) -> Result<BTreeMap<String, String>, StartError> {
     let path = setting.strip_prefix(OPTIONAL).unwrap_or(setting);
     let failed =
@@ -42,9 +43,9 @@ pub(super) fn read(setting: &str) -> Result<BTreeMap<String, String>, StartError
 #[derive(Debug)]
 pub struct Parsed {
     pub variables: BTreeMap<String, String>,
-    /// The lines that are neither an assignment nor a comment.
+    /// The numbers of the lines that are neither an assignment nor a comment.
     pub skipped: Vec<usize>,
-    /// The lines whose value ends in what a shell or Compose would take for a comment.
+    /// The numbers of the lines whose value ends in what a shell or Compose would treat as a comment.
     pub commented: Vec<usize>,
 }
 
@@ -74,7 +75,8 @@ pub fn parse(text: &str) -> Result<Parsed, String> {
     Ok(Parsed { variables, skipped, commented: reader.commented })
 }
 
-/// Unlike systemd, this accepts `export` before the name, as in files that a shell reads too.
+/// Validates a variable name. Unlike systemd, this allows a leading `export`, which is common in files that a shell
+/// also reads.
 fn name(start: &str) -> Option<&str> {
     let name = start.strip_prefix("export").filter(|rest| rest.starts_with(BLANKS) && !rest.trim().is_empty());
     let name = name.unwrap_or(start).trim_matches(BLANKS);
@@ -104,7 +106,7 @@ impl Reader<'_> {
         }
     }
 
-    /// The text before the first of these characters, and that character unless the file has ended.
+    /// Reads up to the first of `ends`. Returns the text and the terminator, which is `None` at the end of the file.
     fn until(&mut self, ends: &[char]) -> (String, Option<char>) {
         let mut text = String::new();
         loop {
@@ -115,7 +117,8 @@ impl Reader<'_> {
         }
     }
 
-    /// Any number of quoted parts, and then the rest of the line. Nothing if a quote is not closed.
+    /// Reads a value: any number of quoted parts, followed by the rest of the line. Returns `None` if a quote is not
+    /// closed.
     fn value(&mut self) -> Option<String> {
         let mut value = String::new();
         loop {

@@ -47,40 +47,43 @@ use super::{
     thawer,
 };
 
-/// How long it may take to prepare a replica. It takes milliseconds; a host that needs longer has other troubles.
+/// The timeout for preparing a replica. This normally takes milliseconds, so a host that needs longer has other
+/// problems.
 const PREPARE_MAX: Duration = Duration::from_secs(5);
 
-/// The soft limit of open files that programs expect: `select` cannot take higher numbers. They may raise it themselves.
+/// The soft limit on open files that programs expect, because `select` cannot handle higher descriptors. A program can
+/// raise it.
 const OPEN_FILES: u64 = 1_024;
 
-/// Enters the namespace, and starts [`INIT`] there.
+/// The helper that creates the namespace and starts [`INIT`] in it.
 const ENTER: &str = "enter";
 const INIT: &str = "init";
 
-/// The keeper's side.
+/// The keeper's handle to the first process.
 #[derive(Debug)]
 pub(super) struct FirstProcess {
     pid: Pid,
     stream: UnixStream,
-    /// Once it has exited.
+    /// The exit status, once the process has been reaped.
     status: Option<u8>,
 }
 
 impl FirstProcess {
-    /// Starts it, and waits until it is ready. When this is dropped before [`Self::execute`], it stops.
+    /// Starts the first process and waits until it is ready. If this is dropped before [`Self::execute`], the process
+    /// exits.
     pub(super) fn prepare(replica: &ReplicaSpec, output: &PipeWriter) -> io::Result<Self> {
         let (stream, theirs) = UnixStream::pair()?;
         stream.set_read_timeout(Some(PREPARE_MAX))?;
         let mut command = Command::new(OWN_PROGRAM);
         command.args([KEEPER, ENTER]).env_clear().stdin(OwnedFd::from(theirs));
         let mut started = command.stdout(output.try_clone()?).stderr(output.try_clone()?).spawn()?;
-        // `command` holds a copy of the child's end of the stream, which would hide that the child has closed it.
+        // `command` holds a copy of the child's end of the stream, which would keep us from seeing EOF.
         drop(command);
         let pid: u32 = answer(&stream)?;
-        // Orphans become the keeper's children: so does the namespace's first process, once this one has exited.
+        // The keeper is a subreaper, so the namespace's first process becomes its child once this helper has exited.
         started.wait()?;
         let pid = Pid::from_raw(pid.cast_signed()).ok_or(io::ErrorKind::InvalidData)?;
-        // If it has exited instead, its answer says why.
+        // If the process has exited instead, its reply contains the reason.
         let _ = say(&stream, replica);
         answer::<()>(&stream)?;
         Ok(Self { pid, stream, status: None })
@@ -99,17 +102,17 @@ impl FirstProcess {
 
     pub(super) fn kill(&self) {
         if self.status.is_none() {
-            // Its number is not used again before its status was asked for.
+            // The PID cannot be reused until the process is reaped.
             let _ = kill_process(self.pid, Signal::KILL);
         }
     }
 
-    /// Its exit status, once it has exited and was reaped.
+    /// Returns the exit status once the process has exited and been reaped.
     pub(super) const fn status(&self) -> Option<u8> {
         self.status
     }
 
-    /// Takes dead children off the kernel's list; whether the keeper has no child any more.
+    /// Reaps exited children, and returns whether the keeper has no children left.
     pub(super) fn reap(&mut self) -> bool {
         reap(|pid, status| {
             if pid == self.pid {
@@ -119,12 +122,12 @@ impl FirstProcess {
     }
 }
 
-/// What the first process says to the keeper's last message.
+/// Reads the first process's reply to the keeper's last message.
 fn answer<T: DeserializeOwned>(stream: &UnixStream) -> io::Result<T> {
     hear::<Result<T, String>>(&mut BufReader::new(stream))?.map_err(io::Error::other)
 }
 
-/// The first process itself, the one that starts it, or one that it starts.
+/// The entry point for the first process and the other helper processes. `part` selects which one runs.
 pub(super) fn run(part: &str) -> ExitCode {
     let Ok(keeper) = io::stdin().as_fd().try_clone_to_owned().map(UnixStream::from) else { return ExitCode::FAILURE };
     let result = match part {
@@ -146,8 +149,8 @@ pub(super) fn run(part: &str) -> ExitCode {
     )
 }
 
-// The replacement of this function is unsafe only because of the flag that unshares a thread's descriptors. The flags
-// of namespaces are safe.
+// This function's replacement is unsafe only because of the flag that unshares a thread's file descriptors. The
+// namespace flags are safe.
 #[allow(deprecated, reason = "safe for namespaces, while the replacement needs an unsafe block")]
 fn unshare(namespaces: UnshareFlags) -> io::Result<()> {
     Ok(rustix::thread::unshare(namespaces)?)
@@ -166,7 +169,7 @@ fn enter(keeper: &UnixStream) -> io::Result<u8> {
     Ok(0)
 }
 
-/// The same without root: in a user namespace, where the user stays who it is.
+/// Creates the PID namespace without root, inside a user namespace that maps the user to itself.
 fn enter_as_user() -> io::Result<()> {
     let user = geteuid().as_raw();
     let group = getegid().as_raw();
@@ -185,21 +188,21 @@ fn become_namespace_owner(user: u32, group: u32) -> io::Result<()> {
     fs::write("/proc/self/setgroups", "deny")?;
     fs::write("/proc/self/uid_map", format!("{user} {user} 1"))?;
     fs::write("/proc/self/gid_map", format!("{group} {group} 1"))?;
-    // The next program would lose the right to mount its own /proc.
+    // Without an ambient capability, the next program would lose the right to mount its own /proc.
     let right = CapabilitySet::SYS_ADMIN;
     set_capabilities(None, CapabilitySets { inheritable: right, ..capabilities(None)? })?;
     Ok(configure_capability_in_ambient_set(right, true)?)
 }
 
-/// Mounts a `/proc` that shows the processes of this namespace, for them alone.
+/// Mounts a private `/proc` that shows the processes of this PID namespace.
 fn own_proc() -> io::Result<()> {
     unshare(UnshareFlags::NEWNS)?;
-    // What the host mounts later is seen here too, and nothing the other way.
+    // Later host mounts propagate into this namespace, but nothing propagates back.
     mount_change("/", MountPropagationFlags::DOWNSTREAM | MountPropagationFlags::REC)?;
     mount("proc", "/proc", "proc", MountFlags::NOSUID | MountFlags::NODEV | MountFlags::NOEXEC, None).map_err(|error| {
         let mounts = fs::read_to_string("/proc/self/mountinfo").unwrap_or_default();
         let mut places = mounts.lines().filter_map(|line| line.split(' ').nth(4));
-        // The kernel keeps an empty directory for binfmt_misc, so a mount there hides nothing.
+        // The kernel reserves an empty directory for binfmt_misc, so a mount there hides nothing.
         let covered = places.find(|place| place.starts_with("/proc/") && !place.ends_with("/binfmt_misc"));
         let cause = covered.map_or_else(String::new, |place| {
             format!("; only root gets one while {place} is covered by another mount, as in most containers")
@@ -208,8 +211,8 @@ fn own_proc() -> io::Result<()> {
     })
 }
 
-/// Runs the replica when the keeper says go, until its program stops. Then this process stops, and the kernel kills all
-/// others of the namespace. The kernel also kills this process when the keeper stops.
+/// Waits for the keeper's go-ahead, and runs the replica until its program exits. This process then exits, and the
+/// kernel kills the rest of the namespace. The kernel also kills this process if the keeper dies.
 fn run_replica(keeper: &UnixStream) -> io::Result<u8> {
     let mut from_keeper = BufReader::new(keeper);
     let replica: ReplicaSpec = hear(&mut from_keeper)?;
@@ -220,13 +223,14 @@ fn run_replica(keeper: &UnixStream) -> io::Result<u8> {
     init::run(&replica, keeper, from_keeper)
 }
 
-/// Gives up what is meant for the node and not for replicas.
+/// Drops the inherited capabilities and settings that are meant for the node and not for replicas.
 fn shed_inheritance() -> io::Result<()> {
     clear_ambient_capability_set()?;
     umask(Mode::WGRP | Mode::WOTH);
     let Rlimit { current, maximum } = getrlimit(Resource::Nofile);
     setrlimit(Resource::Nofile, Rlimit { current: Some(current.unwrap_or(OPEN_FILES).min(OPEN_FILES)), maximum })?;
-    // When memory runs out, replicas stop before the node does. One that already ranks lower stays there.
+    // Make the OOM killer prefer replicas over the node. If the score is already higher and cannot be lowered, it
+    // stays.
     let _ = fs::write("/proc/self/oom_score_adj", "0");
     Ok(())
 }

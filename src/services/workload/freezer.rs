@@ -1,7 +1,7 @@
-//! How a keeper freezes its replica for a copy of the data, and proves afterwards that nothing has run.
+//! Freezes a replica while its data is copied, and verifies afterwards that nothing ran in the meantime.
 //!
-//! The freezer of cgroup v2 stops a thread only on its way out of the kernel, so a frozen replica has no `write` under
-//! way. A thread that cannot leave the kernel is never frozen, and the freeze then fails at its deadline.
+//! The cgroup v2 freezer stops a thread only when it returns from the kernel, so a frozen replica has no `write` in
+//! progress. A thread that is stuck in the kernel never freezes, and the freeze then fails at its deadline.
 
 use std::{
     fs::{self, File},
@@ -21,16 +21,16 @@ use rustix::{
 
 use super::{cgroup::Cgroup, message::Answer, thawer::Thawer};
 
-/// How often the kernel is asked whether all processes are frozen. On an idle host, freezing takes less than this.
+/// The interval for polling whether all processes are frozen. On an idle host, freezing takes less time than this.
 const LOOK_INTERVAL: Duration = Duration::from_millis(1);
 
 const NOT_FROZEN: &str = "the replica was not frozen";
 
-/// A cgroup's `cgroup.freeze`. It is kept open, so a seal that takes the cgroup's place is never thawed.
+/// A cgroup's `cgroup.freeze` file. It is kept open, so that a seal that later replaces the cgroup is never thawed.
 struct Switch {
     group: PathBuf,
     file: File,
-    /// Whether the cgroup was thawed when the freeze began. One that a person has paused is left frozen.
+    /// Whether the cgroup was not already frozen when the freeze began. A cgroup that a user paused stays frozen.
     is_ours: bool,
 }
 
@@ -39,15 +39,15 @@ fn is_on(switch: &File) -> io::Result<bool> {
     switch.read_exact_at(&mut value, 0).map(|()| value == *b"1")
 }
 
-/// A freeze, which ends when this is dropped.
+/// An active freeze. Dropping it thaws the replica.
 struct Freeze {
     since: MonotonicTime,
     until: MonotonicTime,
     switches: Vec<Switch>,
-    /// The cgroups that did not exist. systemd makes a slice only for its first container.
+    /// The cgroups that did not exist at the start. systemd creates a slice only when its first container starts.
     absent: Vec<PathBuf>,
-    /// An inotify descriptor with an event for each write to a switch. It shows a thaw even if another freeze has
-    /// followed.
+    /// An inotify descriptor that gets an event for each write to a switch. It reveals a thaw even if the cgroup was
+    /// frozen again.
     writes: OwnedFd,
     _thawer: Thawer,
 }
@@ -100,12 +100,12 @@ impl Drop for Freeze {
     }
 }
 
-/// Serves a node's requests to freeze and to thaw.
+/// Handles the node's freeze and thaw requests.
 pub(super) struct Freezer {
     clock: BootClock,
-    /// The present freeze, or why there is none.
+    /// The current freeze, or the reason why there is none.
     freeze: Result<Freeze, String>,
-    /// The request that waits until all are frozen.
+    /// The ID of the request that is waiting for all processes to freeze.
     waiting: Option<u64>,
 }
 
@@ -114,7 +114,7 @@ impl Freezer {
         Self { clock, freeze: Err(NOT_FROZEN.to_owned()), waiting: None }
     }
 
-    /// Freezes these cgroups, in place of any earlier freeze. [`Self::next`] has the answer.
+    /// Freezes these cgroups, replacing any earlier freeze. [`Self::next`] returns the reply.
     pub(super) fn freeze(&mut self, request: u64, groups: Result<Vec<PathBuf>, &str>, at_most: Duration) {
         self.interrupt(NOT_FROZEN);
         let failed = |error: io::Error| format!("this host could not freeze the replica's cgroup: {error}");
@@ -123,7 +123,7 @@ impl Freezer {
         self.waiting = Some(request);
     }
 
-    /// Thaws, and answers whether the freeze was complete and unbroken.
+    /// Thaws the replica, and replies whether the freeze was complete and uninterrupted.
     pub(super) fn thaw(&mut self, request: u64) -> Answer {
         self.expire();
         let frozen = std::mem::replace(&mut self.freeze, Err(NOT_FROZEN.to_owned())).and_then(|freeze| {
@@ -133,7 +133,7 @@ impl Freezer {
         Answer { request, frozen_for: frozen.as_ref().ok().copied(), outcome: frozen.map(drop) }
     }
 
-    /// Thaws for a reason of the keeper's own, which the node gets in its next answer.
+    /// Thaws the replica on the keeper's own initiative. The node gets `why` in its next reply.
     pub(super) fn interrupt(&mut self, why: &str) {
         if self.freeze.is_ok() {
             self.freeze = Err(why.to_owned());
@@ -150,7 +150,7 @@ impl Freezer {
         });
     }
 
-    /// Thaws at the deadline, and completes with the answer to a request to freeze. It may be dropped at any time.
+    /// Thaws the replica at the deadline, and completes with the reply to a freeze request. This is cancel safe.
     pub(super) async fn next(&mut self) -> Answer {
         loop {
             self.expire();

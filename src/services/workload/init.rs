@@ -1,5 +1,5 @@
-//! What a replica's first process does while the replica runs: it starts the program, reaps orphans, and serves the
-//! node's requests. It keeps the node's user, whichever user the program has.
+//! The init role of a replica's first process: it starts the program, reaps orphans, and handles the node's requests.
+//! It keeps running as the node's user, regardless of the program's user.
 
 use std::{
     io::{self, BufReader},
@@ -24,7 +24,8 @@ use super::{
     signals::{BlockedSignals, system_signal},
 };
 
-/// The most checks under way. A node waits for each answer, so more pile up only if the kernel cannot kill a command.
+/// The limit on concurrent checks. The node waits for each reply, so checks pile up only if the kernel cannot kill a
+/// command.
 const CHECKS_MAX: usize = 4;
 
 struct Init<'a> {
@@ -37,7 +38,7 @@ struct Init<'a> {
     checks: Vec<Pid>,
 }
 
-/// Runs the replica until its program stops, and returns the program's exit status.
+/// Runs the replica until its program exits, and returns the program's exit status.
 pub(super) fn run(replica: &ReplicaSpec, keeper: &UnixStream, requests: BufReader<&UnixStream>) -> io::Result<u8> {
     let started = Init::start(replica, keeper);
     say(keeper, &FirstReport::Started(started.as_ref().map(|_| ()).map_err(StartError::clone)))?;
@@ -67,23 +68,25 @@ impl<'a> Init<'a> {
                 self.checks.retain(|check| *check != pid);
                 status = status.or((pid == self.program).then_some(exit));
             });
-            // After the reaping: the keeper signals this process before the program, so a stop is never missed.
+            // Read signals after reaping. The keeper signals this process before the program, so a stop is never
+            // missed.
             let signals = self.signals.take();
             is_stopping |= signals.contains(&system_signal(self.stop_signal).as_raw());
             if let Some(status) = status {
-                // If the program is a script around a server, the stop signal ends the script while the server still
-                // saves its data. The keeper ends this wait by a kill.
+                // If the program is a wrapper script, the stop signal terminates the script while the server is still
+                // saving its data. Wait for the remaining processes, until the keeper kills them.
                 while is_stopping && matches!(wait(WaitOptions::empty()), Ok(_) | Err(Errno::INTR)) {}
                 return Ok(status);
             }
-            // A child may have exited since the reaping, and its signal has just been taken.
+            // If any signal was consumed, reap again before blocking, because a child may have exited since the last
+            // reap.
             if signals.is_empty() && (!requests.buffer().is_empty() || self.wait_for_request()?) {
                 self.on(hear(&mut requests)?)?;
             }
         }
     }
 
-    /// Waits for a request or a signal; whether a request has come.
+    /// Waits for a request or a signal, and returns whether a request arrived.
     fn wait_for_request(&self) -> io::Result<bool> {
         let mut events = [PollFd::new(self.keeper, PollFlags::IN), PollFd::new(&self.signals, PollFlags::IN)];
         match poll(&mut events, None) {

@@ -1,8 +1,8 @@
-//! The keeper's process. It starts one replica, stops it by the deadline that the node has set, and proves that no
-//! process of the replica is left.
+//! The keeper, a watchdog process. It starts one replica, stops it by the deadline that the node sets, and proves that
+//! none of the replica's processes are left.
 //!
-//! While the replica runs, nothing here waits for the node or for a disk: either may hang just when the replica has to
-//! stop. If the keeper itself freezes, its [`KillTimer`] kills both keeper and replica.
+//! While the replica runs, the keeper never waits for the node or for a disk, because either could hang just when the
+//! replica has to stop. If the keeper itself hangs, its [`KillTimer`] kills both the keeper and the replica.
 //!
 //! The keeper's child is the replica's *first process*, which starts the program and reports to the keeper.
 
@@ -36,10 +36,10 @@ use super::{
     process::{ProcessIdentity, boot, forbid_core_dumps},
 };
 
-/// How long the last output of a replica may take to reach its file.
+/// How long to wait for a replica's last output to be written to its file.
 const OUTPUT_MAX: Duration = Duration::from_secs(1);
 
-/// How long the report of a replica's end waits for that output. A disk that hangs must not hold up a takeover.
+/// How long the exit report waits for that output. A hung disk must not delay a failover.
 const LAST_LINES_WAIT: Duration = Duration::from_millis(250);
 
 /// After a failed start, how often the keeper kills the replica's processes until none is left.
@@ -51,11 +51,11 @@ const NO_CGROUP: &str = "this host gives the replica no cgroup of version 2, so 
 /// The keeper's main function. The node's first line says what to run. If that is not a program, the line is passed to
 /// `serve_containers`.
 pub(super) fn run(serve_containers: impl AsyncFnOnce(&str, Node) -> io::Result<()>) -> ExitCode {
-    // The name has 15 bytes, which is the most that the kernel takes.
+    // The name is 15 bytes, which is the kernel's limit.
     let _ = rustix::thread::set_name(c"postroad-keeper");
-    // The keeper starts a session of its own, so that it gets no signals from the node's terminal.
+    // Start a new session, so that the keeper gets no signals from the node's terminal.
     let _ = setsid();
-    // The keeper goes on if it cannot leave the node's cgroup. `ContainmentKind::gap` describes the consequence.
+    // Continue even if the keeper cannot leave the node's cgroup. `ContainmentKind::gap` describes the consequence.
     let _ = cgroup::leave_node();
     let work = async {
         let (line, node) = read_first_line()?;
@@ -85,7 +85,7 @@ fn read_first_line() -> io::Result<(String, Node)> {
     Ok((line, node))
 }
 
-/// Runs a program as a replica, and then tells the node how it has ended.
+/// Runs a program as a replica, and then reports to the node how it ended.
 async fn serve_program(spec: &ReplicaSpec, mut node: Node) -> io::Result<()> {
     if !spec.setup.secrets.is_empty() {
         forbid_core_dumps()?;
@@ -95,7 +95,7 @@ async fn serve_program(spec: &ReplicaSpec, mut node: Node) -> io::Result<()> {
     let mut kill_timer = KillTimer::new()?;
 
     let end = run_replica(spec, &mut node, log, &mut kill_timer).await.unwrap_or_else(ReplicaEnd::NotStarted);
-    // The node reads a failed replica's last lines as soon as it hears of the end.
+    // The node reads a failed replica's last lines as soon as it gets the report.
     let _ = output_written.recv_timeout(LAST_LINES_WAIT);
     node.tell(&Report::Gone(end));
     withdraw(&spec.label);
@@ -103,7 +103,7 @@ async fn serve_program(spec: &ReplicaSpec, mut node: Node) -> io::Result<()> {
     Ok(())
 }
 
-/// Runs the replica until it is proved gone.
+/// Runs the replica until it is proven gone.
 async fn run_replica(
     spec: &ReplicaSpec,
     node: &mut Node,
@@ -142,10 +142,10 @@ fn prepare_containment(spec: &ReplicaSpec, log: &PipeWriter) -> Result<(Containm
     Err(StartError::NotContained { tried })
 }
 
-/// What the keeper has once the first process was told to execute the program.
+/// The keeper's resources after the first process was told to execute the program.
 struct Started<'a> {
     record: KeeperRecord,
-    /// The socket at which a restarted node connects to the keeper.
+    /// The socket on which a restarted node connects to the keeper.
     listener: UnixListener,
     countdown: Countdown<'a>,
     /// The connection to the first process.
@@ -188,7 +188,7 @@ struct Signals {
     terminate: SignalStream,
 }
 
-/// The keeper's state from the start of the replica until the replica is proved gone.
+/// The state of the keeper's main loop, from the start of the replica until it is proven gone.
 struct Watch<'a> {
     countdown: Countdown<'a>,
     containment: Containment,
@@ -199,7 +199,7 @@ struct Watch<'a> {
 }
 
 impl Watch<'_> {
-    /// Handles events until the replica is proved gone, and returns why it has ended. The deadline's timer comes first,
+    /// Handles events until the replica is proven gone, and returns why it ended. The deadline timer is polled first,
     /// so that no other event can delay it.
     async fn run(mut self, listener: UnixListener, first: UnixStream, mut signals: Signals) -> ReplicaEnd {
         let (mut from_first, to_first) = split(first);
@@ -224,15 +224,15 @@ impl Watch<'_> {
                 }
                 _ = signals.child.recv() => {
                     self.containment.first.reap();
-                    // The exit of the first process counts only after its last reports are read. Until then the loop
-                    // goes on, and the branch above acts when the connection has ended.
+                    // Act on the first process's exit only after its last reports have been read. The branch above does
+                    // that once the connection closes.
                     if is_first_connected || self.containment.is_running() {
                         continue;
                     }
                     Event::Kill
                 }
                 _ = signals.terminate.recv() => Event::Stop,
-                // A node that has restarted takes the place of the previous one.
+                // A restarted node replaces the previous connection.
                 Ok((stream, _)) = listener.accept() => {
                     self.node.replace(stream);
                     self.report_if_running();
@@ -256,16 +256,16 @@ impl Watch<'_> {
         self.countdown.end.unwrap_or(ReplicaEnd::Expired)
     }
 
-    /// Handles a report of the first process. `None` means that its connection has ended.
+    /// Handles a report from the first process. `None` means that its connection has closed.
     fn on_first_report(&mut self, report: Option<FirstReport>) {
         match report {
-            // After a failed start, the first process exits by itself.
+            // After a failed start, the first process exits on its own.
             Some(FirstReport::Started(Err(error))) => self.countdown.end = Some(ReplicaEnd::NotStarted(error)),
             Some(FirstReport::Answer(answer)) => self.node.tell(&Report::Answer(answer)),
             // The first process has already reported how the start went.
             None if self.is_running || matches!(self.countdown.end, Some(ReplicaEnd::NotStarted(_))) => {}
             // A first process that was killed before it could report counts as started. Its exit status then tells the
-            // node what has happened.
+            // node what happened.
             Some(FirstReport::Started(Ok(()))) | None => {
                 self.is_running = true;
                 self.report_if_running();
@@ -273,7 +273,7 @@ impl Watch<'_> {
         }
     }
 
-    /// Passes a request of the node to the first process. If that fails, the keeper answers with the error.
+    /// Forwards a request from the node to the first process. If that fails, the keeper replies with the error.
     fn forward_request(&self, request: &Request, to_first: &Outgoing) {
         if let Err(error) = to_first.send(request) {
             let outcome = Err(format!("the replica takes no requests: {error}"));

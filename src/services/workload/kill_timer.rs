@@ -1,5 +1,5 @@
-//! A timer of the kernel that kills this process. It also fires while the process is stopped by a signal or a debugger, and at
-//! once when the host wakes from a sleep that lasted beyond it.
+//! A kernel timer that kills this process. It fires even while the process is stopped by a signal or a debugger. If it
+//! expires while the host is suspended, it fires immediately on resume.
 
 use std::{io, time::Duration};
 
@@ -12,19 +12,19 @@ use nix::{
 };
 use postroad_core::time::MonotonicTime;
 
-/// It ends when it is dropped.
+/// Dropping the timer cancels it.
 pub(super) struct KillTimer(Timer);
 
 impl KillTimer {
-    /// One that is not set.
+    /// Creates a disarmed timer.
     pub(super) fn new() -> io::Result<Self> {
         let kill = SigEvent::new(SigevNotify::SigevSignal { signal: Signal::SIGKILL, si_value: 0 });
         Ok(Self(Timer::new(ClockId::CLOCK_BOOTTIME, kill)?))
     }
 
-    /// Replaces its time.
+    /// Sets the expiry time, replacing any earlier one.
     pub(super) fn set(&mut self, at: MonotonicTime) -> io::Result<()> {
-        // For the kernel, zero means never.
+        // Zero disarms the timer.
         let at = if at == MonotonicTime::NEVER { 0 } else { at.0.max(1) };
         Ok(self.0.set(Expiration::OneShot(Duration::from_nanos(at).into()), TimerSetTimeFlags::TFD_TIMER_ABSTIME)?)
     }

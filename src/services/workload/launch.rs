@@ -1,7 +1,8 @@
-//! Executes a replica's program, its check or an operator's command, with the replica's user, directory and environment.
+//! Executes a replica's program, a health check or an operator's command, with the replica's user, working directory
+//! and environment.
 //!
-//! A process of this program changes its user, and then becomes the program. The replica's first process cannot change
-//! its own user: the kernel would then no longer kill it when the keeper dies.
+//! A helper process switches to the user and then executes the program. The replica's first process cannot switch users
+//! itself, because the kernel would then no longer kill it when the keeper dies.
 
 use std::{
     collections::BTreeMap,
@@ -39,15 +40,16 @@ use super::{
     script, secret_files, signals,
 };
 
-/// The word after [`KEEPER`] on the command line.
+/// The argument after [`KEEPER`] that selects this helper.
 pub(super) const PART: &str = "launch";
 
-/// The same for an operator's command, which has an input.
+/// The argument that selects the variant for an operator's command, which has standard input.
 pub(super) const COMMAND_PART: &str = "launch-command";
 
 type Variables = BTreeMap<String, String>;
 
-/// A program, and all that it is started with. It holds secrets, so it has no `Debug` and travels only over sockets.
+/// A program and everything that it is started with. It contains secrets, so it does not implement `Debug` and is only
+/// passed over sockets.
 #[derive(Clone, Serialize, Deserialize)]
 pub(super) struct Launch {
     pub(super) program: PathBuf,
@@ -55,14 +57,14 @@ pub(super) struct Launch {
     identity: Option<Identity>,
     directory: PathBuf,
     environment: Variables,
-    /// It is read once, so that checks have the variables with which the program has started.
+    /// The file is read only once, so that checks get the same variables that the program started with.
     env_file: Option<String>,
-    /// The variables that the file cannot override.
+    /// The variables that the environment file cannot override.
     fixed: Variables,
 }
 
 impl Launch {
-    /// Finds the replica's user, and makes its secret files. The caller must be in the replica's mount namespace.
+    /// Resolves the replica's user and creates its secret files. The caller must be in the replica's mount namespace.
     pub(super) fn prepare(replica: &ReplicaSpec) -> Result<Self, StartError> {
         let setup = &replica.setup;
         let settings = &replica.setup.settings;
@@ -115,19 +117,19 @@ impl Launch {
         Ok(Self { program, arguments, identity, directory, environment, env_file: settings.env_file.clone(), fixed })
     }
 
-    /// The same with another program and its arguments.
+    /// Returns a copy that runs a different program and arguments.
     pub(super) fn of(&self, command: Vec<String>) -> Self {
         let mut words = command.into_iter();
         Self { program: words.next().unwrap_or_default().into(), arguments: words.collect(), ..self.clone() }
     }
 
-    /// Starts the program as a child, and returns once it is executed or has taken longer than the `timeout`. The
-    /// caller reaps the child, also after an error.
+    /// Spawns the program, and returns once it has been executed or `timeout` has expired. The caller must reap the
+    /// child, even after an error.
     pub(super) fn spawn(&mut self, output: [Stdio; 2], timeout: Option<Duration>) -> Result<Pid, StartError> {
         self.spawn_with(None, output, timeout)
     }
 
-    /// The same for an operator's command. It gets a session of its own, and its program is looked for in `PATH`.
+    /// Like [`Self::spawn`], for an operator's command. The command gets its own session, and is looked up in `PATH`.
     pub(super) fn spawn_command(&mut self, streams: [OwnedFd; 3], timeout: Duration) -> Result<Pid, StartError> {
         let [input, stdout, stderr] = streams;
         self.spawn_with(Some(input), [stdout.into(), stderr.into()], Some(timeout))
@@ -144,7 +146,7 @@ impl Launch {
         let (stream, theirs) = UnixStream::pair()?;
         stream.set_read_timeout(timeout)?;
         let [stdout, stderr] = output;
-        // The command is dropped here, with the child's end of the stream.
+        // The command is dropped here, which closes our copy of the child's end of the stream.
         let child = Command::new(OWN_PROGRAM)
             .args([KEEPER, if input.is_some() { COMMAND_PART } else { PART }])
             .stdin(OwnedFd::from(theirs))
@@ -152,7 +154,7 @@ impl Launch {
             .stderr(stderr)
             .spawn()
             .map_err(not_executed)?;
-        // If it has been killed, its exit status says so.
+        // Ignore errors. If the child was killed, its exit status shows that.
         let sent = input.map_or(Ok(()), |input| descriptors::send(&stream, &[input]));
         let _ = sent.and_then(|()| say(&stream, &*self));
         let mut answers = BufReader::new(&stream);
@@ -163,11 +165,11 @@ impl Launch {
         Ok(Pid::from_child(&child))
     }
 
-    /// Tells the parent the variables of the environment file, and becomes the program.
+    /// Sends the environment file's variables to the parent, and then executes the program.
     fn execute(mut self, parent: &UnixStream, input: Option<&OwnedFd>) -> Result<Infallible, StartError> {
         forbid_core_dumps()?;
-        // This program turns huge pages off at each start, and the replica would inherit that. Where the call is refused,
-        // as under QEMU, they were not turned off either.
+        // Postroad disables transparent huge pages at startup, and the replica would inherit that. If this call fails,
+        // as it does under QEMU, they were never disabled.
         let _ = disable_transparent_huge_pages(false);
         if let Some(input) = input {
             setsid().map_err(io::Error::from)?;
@@ -188,7 +190,7 @@ impl Launch {
             })?;
             forbid_core_dumps()?;
         }
-        // Paths are opened only from here on, so that a workload reaches nothing that its user could not.
+        // Open paths only after switching users, so that a workload cannot access anything that its user could not.
         env::set_current_dir(&self.directory).map_err(|error| {
             let error = format!("could not enter the working directory {}: {error}", self.directory.display());
             StartError::not_set_up(error, "Create it for the replica's user, or change --workdir")
@@ -205,7 +207,7 @@ impl Launch {
     }
 }
 
-/// Finds a program that is named without a directory, as a shell does.
+/// Looks up a bare program name in `PATH`, as a shell does.
 fn search(program: &Path, variables: &Variables) -> Option<PathBuf> {
     let path = variables.get("PATH")?;
     if program.as_os_str().as_bytes().contains(&b'/') {
@@ -215,7 +217,8 @@ fn search(program: &Path, variables: &Variables) -> Option<PathBuf> {
     found.find(|file| file.is_file() && access(file, Access::EXEC_OK).is_ok())
 }
 
-/// The standard library's `exec` would hand a file that the kernel refuses to `/bin/sh`, and so hide the error.
+/// Calls `execve` directly. The standard library's `exec` would pass a file that the kernel rejects to `/bin/sh`, which
+/// hides the error.
 fn exec(
     program: &Path,
     arguments: &[String],
@@ -230,19 +233,20 @@ fn exec(
     let variables = variables.collect::<Result<Vec<_>, _>>()?;
     // Every Rust program ignores SIGPIPE, and the replica's program would inherit that.
     signals::stop_ignoring(&[Signal::PIPE])?;
-    // The standard input is the parent's connection until here. A new descriptor gets the lowest free number.
+    // Until now, standard input was the connection to the parent. The next descriptor gets the lowest free number,
+    // which is 0.
     close(io::stdin().as_raw_fd())?;
     let _stdin = input.map_or_else(|| open("/dev/null", OFlags::RDONLY, Mode::empty()), dup)?;
     signals::unblock_all()?;
     Ok(execve(&words[0], &words, &variables)?)
 }
 
-/// The process that becomes the program. It returns only if that fails.
+/// The entry point of the helper that executes the program. It returns only on failure.
 pub(super) fn run(parent: &UnixStream) -> io::Result<u8> {
     run_with(parent, None)
 }
 
-/// The same for an operator's command, whose input comes first.
+/// Like [`run`], for an operator's command. It first receives the command's standard input.
 pub(super) fn run_command(parent: &UnixStream) -> io::Result<u8> {
     run_with(parent, Some(&descriptors::receive(parent)?.pop().ok_or(io::ErrorKind::UnexpectedEof)?))
 }

@@ -1,4 +1,4 @@
-//! Finds out from `/proc` whether the sockets that listen on a replica's port are the replica's.
+//! Uses `/proc` to check that the sockets listening on a replica's port belong to the replica.
 
 use std::{
     collections::BTreeMap,
@@ -16,15 +16,15 @@ use super::{
     tcp_table::{Listener, own_listeners},
 };
 
-/// Programs whose ports are opened by a daemon outside the replica, on their behalf.
+/// Programs whose ports are opened on their behalf by a daemon outside the replica.
 const ENGINE_CLIENTS: [&str; 2] = ["docker", "docker-compose"];
 
-/// A cache of who owns the sockets on one replica's port, by inode: `None` for the replica, or else the other process's
-/// name. Finding an owner takes a look at every process.
+/// Caches the owner of each socket on a replica's port, by inode. The value is `None` for the replica, and otherwise
+/// the name of the other process. Finding an owner requires scanning every process.
 #[derive(Debug, Default)]
 pub(super) struct Owners(Mutex<BTreeMap<u64, Option<String>>>);
 
-/// The listeners among which the kernel shares the connections to a port of 127.0.0.1: those with the most exact address.
+/// Returns the listeners that can receive connections to this port on 127.0.0.1: those with the most specific address.
 fn reached(mut all: Vec<Listener>, port: u16) -> Vec<Listener> {
     let order: [IpAddr; 3] = [Ipv4Addr::LOCALHOST.into(), Ipv4Addr::UNSPECIFIED.into(), Ipv6Addr::UNSPECIFIED.into()];
     all.retain(|listener| listener.port == port);
@@ -37,7 +37,7 @@ fn listeners(port: u16) -> Vec<Listener> {
     reached(own_listeners(port), port)
 }
 
-/// Whether a process has a socket; nothing if the kernel does not show this process its files.
+/// Returns whether a process has the socket open, or `None` if its file descriptors cannot be read.
 fn holds(pid: i32, listener: Listener) -> Option<bool> {
     let socket = format!("socket:[{}]", listener.inode);
     let unseen = |error: io::Error| (error.kind() != io::ErrorKind::PermissionDenied).then_some(false);
@@ -63,27 +63,28 @@ fn runs_as(pid: i32, user: u32) -> bool {
     users.split_whitespace().any(|number| number.parse() == Ok(user))
 }
 
-/// Whether a listener is one of these processes'. Of a process whose files are hidden, only the user can be compared.
+/// Returns whether a listener belongs to one of these processes. If a process's descriptors are hidden, only the user
+/// is compared.
 fn is_own(members: &[i32], listener: Listener) -> bool {
     members.iter().any(|pid| holds(*pid, listener).unwrap_or_else(|| runs_as(*pid, listener.user)))
         || members.iter().any(|pid| ENGINE_CLIENTS.contains(&name(*pid).as_str()))
 }
 
 impl Owners {
-    /// Fails if a connection to the port could reach another process than the replica's `members`. It blocks.
+    /// Fails if a connection to the port could reach a process outside the replica's `members`. Performs blocking I/O.
     pub(super) fn check(&self, port: u16, members: impl Fn() -> Vec<i32>) -> Result<(), String> {
         let present = listeners(port);
         let mut known = lock(&self.0);
         known.retain(|inode, _| present.iter().any(|listener| listener.inode == *inode));
         for listener in present {
-            // A stranger may have passed its socket to the replica meanwhile.
+            // Another process may have passed its socket to the replica in the meantime.
             let stranger = if known.get(&listener.inode) == Some(&None) || is_own(&members(), listener) {
                 known.insert(listener.inode, None);
                 None
             } else if let Some(stranger) = known.get(&listener.inode) {
                 stranger.clone()
             } else {
-                // The replica may have forked, or closed the socket, since the last look.
+                // The replica may have forked, or closed the socket, since the previous check.
                 match process::all().find(|pid| holds(*pid, listener) == Some(true)) {
                     Some(pid) if members().contains(&pid) => None,
                     Some(pid) => {
@@ -129,7 +130,7 @@ mod tests {
     fn a_listener_belongs_to_the_process_that_has_it() {
         let me = std::process::id().cast_signed();
         let addresses = ["127.0.0.1:0", "[::ffff:127.0.0.1]:0"];
-        // A host may lack IPv6.
+        // The host may not have IPv6.
         for socket in addresses.into_iter().filter_map(|address| TcpListener::bind(address).ok()) {
             let port = socket.local_addr().unwrap().port();
             assert_eq!(Owners::default().check(port, || vec![me]), Ok(()));

@@ -1,5 +1,5 @@
-//! What a node and a keeper tell each other: lines of JSON. After updates the node speaks to keepers of any earlier
-//! release, so fields are only added, and each new one needs a default.
+//! The protocol between a node and its keepers, sent as lines of JSON. After an update, the node talks to keepers from
+//! any earlier release, so fields may only be added, and each new field needs a default.
 
 use std::{collections::BTreeMap, fmt, io, path::PathBuf, time::Duration};
 
@@ -31,23 +31,23 @@ pub(super) const EPOCH_VARIABLE: &str = "POSTROAD_EPOCH";
 pub struct ReplicaLabel {
     /// The workload's name.
     pub policy: Name,
-    /// The epoch of the replica's start, which no other start has.
+    /// The epoch of this start of the replica. It is unique to the start.
     pub epoch: Epoch,
 }
 
 impl ReplicaLabel {
-    /// The [`KeeperRecord`], in the directory of all replicas.
+    /// Returns the file name of the [`KeeperRecord`] in the replica directory.
     pub(super) fn record_file(&self) -> PathBuf {
         format!("{self}.json").into()
     }
 
-    /// Where the keeper listens.
+    /// Returns the file name of the keeper's socket.
     pub(super) fn socket_file(&self) -> PathBuf {
         format!("{self}.socket").into()
     }
 }
 
-/// What all replicas of a workload write.
+/// Returns the name of the output file that all replicas of a workload share.
 pub(super) fn output_file(workload: &Name) -> PathBuf {
     format!("{workload}.log").into()
 }
@@ -58,7 +58,7 @@ impl fmt::Display for ReplicaLabel {
     }
 }
 
-/// The ways to hold a replica together. Which of them a host allows depends on the node's rights and on the kernel.
+/// The ways to contain a replica's processes. Which are available depends on the node's privileges and on the kernel.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ContainmentKind {
     /// A cgroup around a PID namespace.
@@ -66,15 +66,16 @@ pub enum ContainmentKind {
     Cgroup,
     /// A PID namespace alone.
     PidNamespace,
-    /// No node asks for it, and a keeper refuses it. The name stays readable in messages.
+    /// No node requests this, and keepers reject it. The variant remains so that messages that contain it can be
+    /// parsed.
     Reaper,
 }
 
 impl ContainmentKind {
-    /// Those that a keeper can use, the strongest first. Each stops a replica also when its keeper is killed (AV-51).
+    /// The kinds that a keeper can use, strongest first. Each stops the replica even if its keeper is killed (AV-51).
     pub const ALL: [Self; 2] = [Self::Cgroup, Self::PidNamespace];
 
-    /// What it cannot promise, as a sentence without a full stop.
+    /// Describes what this kind cannot guarantee, as a sentence without a final period.
     pub const fn gap(self) -> &'static str {
         match self {
             Self::Cgroup => "what other services start for the replica, such as containers, does not stop with it",
@@ -96,18 +97,18 @@ impl fmt::Display for ContainmentKind {
     }
 }
 
-/// A replica that is to be started.
+/// The specification of a replica to start.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct ReplicaSpec {
     pub label: ReplicaLabel,
-    /// The program. The replica lasts as long as this one runs, whatever else it starts.
+    /// The program. The replica lives as long as this program runs, regardless of any other processes that it starts.
     pub program: PathBuf,
     pub arguments: Vec<String>,
-    /// Its environment, to which its epoch and its setup add variables. Nothing of the node's own is passed on.
+    /// The base environment. The epoch and the setup add more variables, and nothing is inherited from the node.
     pub environment: BTreeMap<String, String>,
-    /// How long it may run.
+    /// The deadline by which the replica must have stopped.
     pub deadline: Deadline,
-    /// What it may use.
+    /// The replica's resource limits.
     pub limits: Limits,
     /// The acceptable ways to contain the replica. The first that this host allows is used.
     pub containments: Vec<ContainmentKind>,
@@ -115,29 +116,30 @@ pub struct ReplicaSpec {
     pub setup: ProcessSetup,
 }
 
-/// What the replica's process gets besides its command and its variables.
+/// The settings of a replica's process other than its command and environment.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct ProcessSetup {
     pub settings: ProcessSettings,
     pub secrets: Vec<ReplicaSecret>,
-    /// The host's `workload.users`. Without it, every user is allowed that the node can change to.
+    /// The host's `workload.users`. `None` allows every user that the node can switch to.
     pub allowed_users: Option<Vec<String>>,
-    /// The epoch that a one-off is told, in place of the one that names it.
+    /// For a one-off, the epoch to put in its environment instead of the epoch in its label.
     #[doc(hidden)]
     #[serde(skip_serializing_if = "Option::is_none")]
     pub epoch: Option<Epoch>,
 }
 
-/// A start that a keeper of release 0.1.0 cannot read. systemd starts keepers from the program on disk, which may be
-/// older than the node. Such a keeper would ignore the setup, and run the replica as the node's user.
+/// A wrapper that a keeper from release 0.1.0 cannot parse. systemd starts keepers from the binary on disk, which may
+/// be older than the node. Without the wrapper, such a keeper would ignore the setup and run the replica as the node's
+/// user.
 #[derive(Serialize, Deserialize)]
 enum Start<T> {
     WithSetup(T),
 }
 
 impl ReplicaSpec {
-    /// The first line that a keeper gets.
+    /// Encodes the first message that a keeper receives.
     pub(super) fn to_line(&self) -> String {
         if self.setup == ProcessSetup::default() { line(self) } else { line(&Start::WithSetup(self)) }
     }
@@ -147,7 +149,7 @@ impl ReplicaSpec {
     }
 }
 
-/// What a node says while the replica runs.
+/// A message from the node while the replica is running.
 #[derive(Debug, Deserialize)]
 #[serde(untagged)]
 pub(super) enum FromNode<A = Action> {
@@ -156,18 +158,18 @@ pub(super) enum FromNode<A = Action> {
     Pause(Request<Pause>),
 }
 
-/// A request to freeze or to thaw the replica. Every keeper serves it itself, and does not pass it on.
+/// A request to freeze or thaw the replica. The keeper always handles it itself instead of forwarding it.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(super) enum Pause {
-    /// For at most so long. The answer comes when all processes are frozen.
+    /// Freeze for at most this long. The reply is sent once all processes are frozen.
     Freeze(Duration),
     Thaw,
 }
 
-/// Something that has an [`Answer`]. The keeper of a program passes it on to the replica's first process.
+/// A request that gets an [`Answer`]. A process keeper forwards it to the replica's first process.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct Request<A = Action> {
-    /// A number, which the answer repeats.
+    /// The request ID, which the reply repeats.
     pub(super) request: u64,
     pub(super) action: A,
 }
@@ -179,7 +181,8 @@ pub(super) enum Action {
         timeout: Duration,
     },
     Reload(ProcessSignal),
-    /// The answer says only that the command's process was started. It tells the rest to the node's `socket`.
+    /// The reply only confirms that the command's helper process was started. The helper reports the rest to the node's
+    /// `socket`.
     Command {
         socket: String,
         words: Vec<String>,
@@ -191,7 +194,7 @@ pub(super) enum Action {
 pub(super) struct Answer {
     pub(super) request: u64,
     pub(super) outcome: Result<(), String>,
-    /// How long a freeze has lasted that [`Pause::Thaw`] has found unbroken.
+    /// The duration of the freeze, if [`Pause::Thaw`] found that it was uninterrupted.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) frozen_for: Option<Duration>,
 }
@@ -202,76 +205,76 @@ impl Answer {
     }
 }
 
-/// What a replica's first process tells the keeper, once it was told to start the program.
+/// A message from a replica's first process to the keeper, after it was told to start the program.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) enum FirstReport {
     Started(Result<(), StartError>),
     Answer(Answer),
 }
 
-/// What a keeper says.
+/// A message from a keeper to the node.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(super) enum Report {
-    /// The replica runs. Every node that connects is told so first, and again when the record changes.
+    /// The replica is running. This is the first message on each connection, and is sent again when the record changes.
     Running(Box<KeeperRecord>),
-    /// Another node has connected, and this one hears nothing more.
+    /// Another node process has connected, and this connection gets no more messages.
     Replaced,
-    /// Nothing of it is left, and nothing can start in its place.
+    /// No process of the replica is left, and none can start.
     Gone(ReplicaEnd),
-    /// What has become of a request.
+    /// The reply to a request.
     Answer(Answer),
-    /// The answer to [`Order::Shorten`].
+    /// The reply to [`Order::Shorten`].
     Shortened(Shortened),
 }
 
-/// Why a replica is gone.
+/// The reason why a replica stopped.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ReplicaEnd {
-    /// It never ran.
+    /// The replica never ran.
     NotStarted(StartError),
-    /// Its program stopped by itself.
+    /// The program exited on its own.
     Exited {
-        /// Its exit status; of one that was killed by a signal, 128 and the signal's number.
+        /// The exit status, or 128 plus the signal number if the program was killed by a signal.
         status: u8,
     },
-    /// It was told to, by an order or because the host shuts down.
+    /// The replica was stopped by an order, or because the host is shutting down.
     Stopped,
-    /// It was killed by an order.
+    /// The replica was killed by an order.
     Killed,
-    /// Its deadline came.
+    /// The replica's deadline expired.
     Expired,
-    /// Its keeper died, and the replica was stopped because of that.
+    /// The replica was stopped because its keeper died.
     KeeperLost,
-    /// It was told to stop, and had to be killed.
+    /// The replica was told to stop, but had to be killed.
     StoppedByKill(StopKill),
-    /// The kernel killed it for lack of memory.
+    /// The OOM killer killed the replica.
     OutOfMemory,
-    /// One of its containers stopped by itself, and only the engine knows the exit status.
+    /// A container exited on its own, and only the engine knows the exit status.
     ContainerExited,
 }
 
-/// Why a replica was not started. Nothing of it is left then.
+/// The reason why a replica did not start. Nothing of the replica is left behind.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum StartError {
-    /// Its lease leaves no more time than stopping it would take.
+    /// The lease does not last longer than it would take to stop the replica.
     TooLate,
-    /// The system did not execute its program.
+    /// The program could not be executed.
     NotExecuted {
         program: PathBuf,
-        /// The system's error, or what is wrong with a script.
+        /// The operating system's error, or a diagnosis of a broken script.
         error: String,
     },
-    /// The host allows none of the ways to hold it together.
+    /// The host supports none of the kinds of containment.
     NotContained {
-        /// Each with what the system said.
+        /// Each kind that was tried, with its error.
         tried: Vec<(ContainmentKind, String)>,
     },
-    /// Its keeper did not come up, or died.
+    /// The keeper failed to start, or died.
     NoKeeper {
-        /// What was found.
+        /// A description of the failure.
         error: String,
     },
-    /// This host cannot give it its user, directory, environment file or secrets.
+    /// This host cannot provide the replica's user, working directory, environment file or secrets.
     NotSetUp { error: String, hint: String },
 }
 
@@ -280,7 +283,7 @@ impl StartError {
         Self::NotSetUp { error, hint: hint.to_owned() }
     }
 
-    /// A stable code.
+    /// Returns a stable error code.
     pub const fn code(&self) -> &'static str {
         match self {
             Self::TooLate => "COPY_TOO_LATE",
@@ -290,7 +293,7 @@ impl StartError {
         }
     }
 
-    /// What to do about it.
+    /// Returns a hint on how to fix the error.
     pub fn hint(&self) -> &str {
         match self {
             Self::TooLate => "No action is needed: the replica starts with the next lease",
@@ -334,56 +337,56 @@ impl From<StartError> for Failure {
     }
 }
 
-/// What a keeper leaves on disk while the replica runs, so that the next node finds both.
+/// The record that a keeper keeps on disk while its replica runs, so that a restarted node can find both.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct KeeperRecord {
     pub label: ReplicaLabel,
-    /// Of which boot it is: nothing outlives one.
+    /// The boot ID. No process in the record survives a reboot.
     pub(super) boot: String,
     pub(super) keeper: ProcessIdentity,
     /// The replica's first process.
     pub(super) first: ProcessIdentity,
     pub(super) containment: ContainmentKind,
     pub(super) group: Option<PathBuf>,
-    /// Those in force.
+    /// The limits that are in effect.
     pub(super) limits: Limits,
-    /// Keepers of release 0.1.0 ignore every [`Request`].
+    /// Keepers from release 0.1.0 ignore every [`Request`].
     #[serde(default)]
     pub(super) takes_requests: bool,
-    /// Keepers of release 0.2.0 ignore [`Action::Command`].
+    /// Keepers from release 0.2.0 ignore [`Action::Command`].
     #[serde(default)]
     pub(super) takes_commands: bool,
-    /// Keepers of earlier releases ignore every [`Pause`].
+    /// Keepers from earlier releases ignore every [`Pause`].
     #[serde(default)]
     pub(super) takes_pauses: bool,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) containers: Option<ContainerRecord>,
 }
 
-/// What a keeper knows of a replica that consists of containers. On disk it stays as it was at the keeper's start.
+/// A keeper's state for a container replica. The copy on disk is not updated after the keeper starts.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct ContainerRecord {
     pub(super) enclosure: Enclosure,
-    /// The ids of the containers if they are an original, and otherwise empty.
+    /// The IDs of the original containers. Empty if there is no original.
     pub(super) original: Vec<String>,
-    /// Those that the workload asks for.
+    /// The limits that the workload requests.
     pub(super) limits: Limits,
-    /// Whether the node has said that it has started all of them.
+    /// Whether the node has reported that it started all containers.
     pub(super) is_started: bool,
-    /// Why a container would outlive the keeper.
+    /// The reason why a container would survive the keeper's death, if any.
     pub(super) untied: Option<String>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) project: Option<postroad_actors::ports::fence::HeldProject>,
 }
 
-/// A message as a line.
+/// Encodes a message as a line of JSON.
 pub(super) fn line(message: &impl Serialize) -> String {
     let mut line = serde_json::to_string(message).expect("messages are plain data with text as keys");
     line.push('\n');
     line
 }
 
-/// A line as a message; nothing if a newer release has sent what this one does not know.
+/// Decodes a line of JSON. Returns `None` for an unknown message, such as one from a newer release.
 pub(super) fn read<T: DeserializeOwned>(line: &str) -> Option<T> {
     serde_json::from_str(line).ok()
 }

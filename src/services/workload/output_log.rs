@@ -1,4 +1,5 @@
-//! What a replica writes to its standard output and error, in a file that cannot fill the disk.
+//! Writes a replica's standard output and standard error to a rotating log file that cannot fill the disk, and reads it
+//! back.
 
 use std::{
     fs::{self, File, OpenOptions},
@@ -21,18 +22,18 @@ use rustix::{
 use super::output_times::{self, Times, identity};
 pub use crate::deprecated::in_workload_output_log::*;
 
-/// The longest file, in bytes. With the one before, that is some hundred thousand lines: enough for what led to a crash,
-/// and a hundred workloads fit on any disk.
+/// The size at which the file is rotated. Together with the previous file, this holds a few hundred thousand lines.
+/// That is enough to see what led to a crash, and a hundred workloads still fit on any disk.
 const FILE_BYTES_MAX: u64 = 8 << 20;
 
 fn open(path: &Path) -> io::Result<File> {
     OpenOptions::new().create(true).append(true).mode(0o600).open(path)
 }
 
-/// How often the line about lost output is tried again while the replica writes nothing.
+/// How often to retry writing the lost-output marker while the replica writes nothing.
 const MARK_AGAIN: Timespec = Timespec { tv_sec: 1, tv_nsec: 0 };
 
-/// The file that is written, with its times unless the disk has refused those.
+/// The open log file, and its timestamp file if that could be created.
 pub(super) struct Current {
     file: File,
     times: Option<Times>,
@@ -55,28 +56,29 @@ pub(super) fn append(text: &[u8], time: WallTime, path: &Path, current: &mut Opt
     let length = open.file.metadata()?.len() + text.len() as u64;
     if length.max(open.times.as_ref().map_or(0, Times::bytes)) > FILE_BYTES_MAX {
         fs::rename(path, older(path))?;
-        // Lines without their times are still worth keeping.
+        // Ignore errors, because lines without timestamps are still worth keeping.
         let _ = fs::rename(output_times::path(path), output_times::path(&older(path)));
         open = Current::open(path)?;
     }
     let length = open.file.write(text)?;
     let end = open.file.stream_position()?;
     if open.times.as_ref().is_some_and(|times| times.note(end.saturating_sub(length as u64)..end, time).is_ok()) {
-        // Otherwise both are opened again for the next write.
+        // On failure, both files are reopened for the next write.
         *current = Some(open);
     }
     Ok(length)
 }
 
-/// Output on its way to a disk. What that does not take is lost, since the replica goes on, and a line marks the gap.
+/// Writes output to disk. The replica keeps running if a write fails, so that output is lost and a marker line records
+/// the gap.
 pub(super) struct Log<A> {
     append: A,
-    /// When the output was written that is on its way.
+    /// The timestamp of the output that is being written.
     time: WallTime,
     is_line_open: bool,
-    /// Bytes that no mark counts yet.
+    /// The number of lost bytes that no marker has reported yet.
     lost: usize,
-    /// The rest of a mark that the disk took in part.
+    /// The remainder of a partly written marker.
     mark: Vec<u8>,
 }
 
@@ -85,7 +87,7 @@ impl<A: FnMut(&[u8], WallTime) -> io::Result<usize>> Log<A> {
         Self { append, time: WallTime(0), is_line_open: false, lost: 0, mark: Vec::new() }
     }
 
-    /// Returns what the disk did not take.
+    /// Writes as much as possible, and returns the unwritten remainder.
     fn put<'a>(&mut self, mut text: &'a [u8]) -> &'a [u8] {
         while !text.is_empty()
             && let Ok(length @ 1..) = (self.append)(text, self.time)
@@ -96,7 +98,7 @@ impl<A: FnMut(&[u8], WallTime) -> io::Result<usize>> Log<A> {
         text
     }
 
-    /// Whether every gap has its mark now.
+    /// Writes any pending marker, and returns whether every gap is now marked.
     fn mark_gap(&mut self) -> bool {
         let begun = mem::take(&mut self.mark);
         self.mark = self.put(&begun).to_vec();
@@ -124,8 +126,8 @@ impl<A: FnMut(&[u8], WallTime) -> io::Result<usize>> Log<A> {
     }
 }
 
-/// Writes the output to the file until all its writers have closed it, which completes the receiver. It has a thread of its
-/// own: a disk that hangs may stop the replica's output, but never its keeper.
+/// Copies the output to the file until all writers have closed the pipe, and then notifies the returned receiver. This
+/// runs on its own thread, so a hung disk can block the replica's output but never its keeper.
 pub(super) fn write_to(path: &Path, mut output: PipeReader) -> io::Result<Receiver<()>> {
     let path = path.to_owned();
     let (ended, end) = channel();
@@ -142,7 +144,8 @@ pub(super) fn write_to(path: &Path, mut output: PipeReader) -> io::Result<Receiv
                 }
             }
         }
-        // Readers wait for the end of a line, and the next replica's output would otherwise continue this one.
+        // End the last line, because readers wait for a newline and the next replica's output would otherwise continue
+        // it.
         if log.mark_gap() && log.is_line_open {
             log.put(b"\n");
         }
@@ -151,10 +154,10 @@ pub(super) fn write_to(path: &Path, mut output: PipeReader) -> io::Result<Receiv
     Ok(end)
 }
 
-/// How much is read at once: some thousand lines, which fit into a page for another node.
+/// The size of one read. It holds a few thousand lines, and fits in one page that is sent to another node.
 const PART_BYTES_MAX: u64 = 256 << 10;
 
-/// Reads one part of the output, with the times of its lines. A line that is not complete yet is left for later.
+/// Reads one part of the output, with a timestamp for each line. An incomplete last line is left for a later read.
 #[doc(hidden)]
 pub fn read_timed(path: &Path, place: &OutputPlace) -> io::Result<TimedOutput> {
     let (name, mut file, before) = match place {
@@ -164,21 +167,21 @@ pub fn read_timed(path: &Path, place: &OutputPlace) -> io::Result<TimedOutput> {
     let metadata = file.metadata()?;
     let length = metadata.len().min(before);
     let (start, may_be_within_line) = match *place {
-        // A shorter file is a new one: the full one has become the one before it.
+        // If the file is shorter than the position, it was rotated, so start from the beginning.
         OutputPlace::After(after) => (if after > length { 0 } else { after }, false),
         _ => (length.saturating_sub(PART_BYTES_MAX), length > PART_BYTES_MAX),
     };
     file.seek(SeekFrom::Start(start))?;
     let mut bytes = Vec::new();
     file.take(PART_BYTES_MAX.min(length - start)).read_to_end(&mut bytes)?;
-    // A full part may have no end of a line.
+    // A full part may not contain any newline.
     let end = match bytes.iter().rposition(|byte| *byte == b'\n') {
         _ if matches!(place, OutputPlace::Before(_)) => bytes.len(),
         Some(at) => at + 1,
         None if bytes.len() as u64 == PART_BYTES_MAX => bytes.len(),
         None => 0,
     };
-    // The rest of a line goes with its beginning, into the earlier part, unless it fills this one.
+    // Leave a partial first line to the earlier part, which has its start, unless that line fills this entire part.
     let line_end = bytes.iter().position(|byte| *byte == b'\n').filter(|at| may_be_within_line && at + 1 < end);
     let first = line_end.map_or(0, |at| at + 1);
     let mut lines = Vec::new();
@@ -201,7 +204,7 @@ pub fn read_timed(path: &Path, place: &OutputPlace) -> io::Result<TimedOutput> {
     Ok(TimedOutput { part: OutputPart { position, lines }, times, earlier })
 }
 
-/// The file and the position that a part has named as its `earlier`. The file may have become the older one since.
+/// Resolves the `earlier` cursor of a part to a file and a position. The file may have been rotated since.
 fn find(path: &Path, earlier: &str) -> Option<(PathBuf, File, u64)> {
     let (wanted, position) = earlier.split_once('-')?;
     let wanted: u64 = wanted.parse().ok()?;
@@ -212,7 +215,7 @@ fn find(path: &Path, earlier: &str) -> Option<(PathBuf, File, u64)> {
     })
 }
 
-/// [`read`] on a thread that may block; nothing if there is no such file.
+/// Runs [`read`] on a blocking thread. Returns `None` if the file does not exist.
 pub(super) fn read_soon(path: PathBuf, after: Option<u64>) -> OutputFuture {
     let reading = read_timed_soon(path, after.map_or(OutputPlace::Newest, OutputPlace::After));
     Box::pin(async move { Ok(reading.await?.map(|timed| timed.part)) })
@@ -261,7 +264,7 @@ mod tests {
     fn both_files_are_read_backwards_with_the_times_that_were_recorded() {
         let directory = tempfile::tempdir().unwrap();
         let (path, mut current) = (directory.path().join("web.log"), None);
-        // Every seventh line is written as by a keeper of an earlier release.
+        // Write every seventh line without a timestamp, as a keeper from an earlier release would.
         let line = |number: u64| (format!("{number:0999}"), (!number.is_multiple_of(7)).then_some(WallTime(number)));
         let written: Vec<_> = (0..3 * FILE_BYTES_MAX / 2_000).map(line).collect();
         for (text, time) in &written {
@@ -279,7 +282,7 @@ mod tests {
         assert!(older(&path).exists() && found.iter().rev().eq(&written), "{} of {}", found.len(), written.len());
         assert!(read_timed(&path, &OutputPlace::Before("../web.log-1".to_owned())).is_err());
 
-        // An earlier release replaces the full file, and leaves its times.
+        // An earlier release rotates the log file but not its timestamp file.
         fs::rename(&path, older(&path)).unwrap();
         open(&path).unwrap().write_all(format!("{}\n{}\n", "x".repeat(1_500), "y").as_bytes()).unwrap();
         assert_eq!(read_timed(&path, &OutputPlace::Newest).unwrap().times, [None, None]);
@@ -312,7 +315,7 @@ mod tests {
         let path = directory.path().join("later/web.log");
         let (reader, mut writer) = io::pipe().unwrap();
         let _end = write_to(&path, reader).unwrap();
-        // More than a pipe holds, so some of it is lost when this returns.
+        // This is more than a pipe holds, so some output has been lost by the time the write returns.
         writer.write_all(&vec![b'x'; 2 << 20]).unwrap();
         while rustix::io::ioctl_fionread(&writer).unwrap() > 0 {
             thread::yield_now();
@@ -340,7 +343,7 @@ mod tests {
         assert_eq!(read(&path, Some(14)).unwrap(), OutputPart { position: 14, lines: vec![] });
         assert_eq!(read(&path, Some(999)).unwrap().lines.len(), 3, "a new file has taken its place");
 
-        // Only the newest of a long file, from the beginning of a line.
+        // For a long file, only the newest part is returned, starting at a line boundary.
         for number in 0..PART_BYTES_MAX / 8 {
             file.write_all(format!("{number:08}\n").as_bytes()).unwrap();
         }

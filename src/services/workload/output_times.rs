@@ -1,8 +1,8 @@
-//! When each part of a workload's output was written, in a file beside it. The output's own file stays plain text, which
-//! people read and which keepers of earlier releases append to. What those write has no time.
+//! Stores the timestamps of a workload's output in a sidecar file. The log itself stays plain text, so that people can
+//! read it and keepers from earlier releases can append to it. Output from those keepers has no timestamps.
 //!
-//! The file consists of entries of 16 bytes. The first names the output's file. Each further one has the start and the
-//! end of a write, and its time in milliseconds.
+//! The file consists of 16-byte entries. The first entry identifies the log file. Each later entry holds the start
+//! offset and end offset of a write, and its time in milliseconds.
 
 use std::{
     fs::{File, Metadata, OpenOptions},
@@ -17,15 +17,16 @@ use postroad_core::time::WallTime;
 
 const ENTRY_BYTES: u64 = 16;
 
-/// How far an entry may be from its place. Two keepers of a workload can note their writes in the other order.
+/// How far out of order an entry may be. Two keepers of a workload can record their writes in the opposite order.
 const DISORDER_MAX: u64 = 64;
 
-/// The file of times that belongs to a file of output.
+/// Returns the path of a log file's timestamp file.
 pub(super) fn path(output: &Path) -> PathBuf {
     output.with_added_extension("times")
 }
 
-/// Tells a file of output from those that had its name before. The number of an inode alone is used again.
+/// Returns an ID that distinguishes a log file from earlier files with the same name. The inode number alone can be
+/// reused.
 pub(super) fn identity(output: &Metadata) -> u64 {
     let born = output.created().ok().and_then(|born| born.duration_since(UNIX_EPOCH).ok());
     output.ino().rotate_right(20) ^ born.map_or(0, |born| born.as_nanos() as u64)
@@ -34,7 +35,7 @@ pub(super) fn identity(output: &Metadata) -> u64 {
 pub(super) struct Times(File);
 
 impl Times {
-    /// Opens the times of an output for writing, and drops those of another.
+    /// Opens a log's timestamp file for writing. If it belongs to a different log file, it is cleared.
     pub(super) fn create(output: &Path, identity: u64) -> io::Result<Self> {
         let times = Self(OpenOptions::new().create(true).read(true).append(true).mode(0o600).open(path(output))?);
         if !times.belongs_to(identity) {
@@ -44,7 +45,7 @@ impl Times {
         Ok(times)
     }
 
-    /// Opens them for reading, if the output has any.
+    /// Opens a log's timestamp file for reading, if it has one.
     pub(super) fn open(output: &Path, identity: u64) -> Option<Self> {
         File::open(path(output)).ok().map(Self).filter(|times| times.belongs_to(identity))
     }
@@ -64,7 +65,7 @@ impl Times {
 
     pub(super) fn note(&self, written: Range<u64>, time: WallTime) -> io::Result<()> {
         let entry = u128::from(written.start) << 96 | u128::from(written.end) << 64 | u128::from(time.0);
-        // A full disk may have taken a part of the last one.
+        // On a full disk, the last entry may have been written only partly.
         let length = self.bytes();
         if !length.is_multiple_of(ENTRY_BYTES) {
             self.0.set_len(length - length % ENTRY_BYTES)?;
@@ -72,7 +73,7 @@ impl Times {
         (&self.0).write_all(&entry.to_be_bytes())
     }
 
-    /// The time at which each of these positions was written. They ascend.
+    /// Returns the time at which each position was written. `positions` must be in ascending order.
     pub(super) fn of(&self, positions: &[u64]) -> Vec<Option<WallTime>> {
         let mut times = vec![None; positions.len()];
         let Some(first) = positions.first() else { return times };
@@ -92,7 +93,7 @@ impl Times {
         times
     }
 
-    /// The index of the first entry that starts after a position.
+    /// Returns the index of the first entry that starts after `position`.
     fn entries_up_to(&self, position: u64, count: u64) -> u64 {
         let mut low = 1;
         let mut high = count;

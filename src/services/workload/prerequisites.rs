@@ -1,4 +1,5 @@
-//! Finds what this host lacks for a process that it does not run yet: the user, the program, or a path of its settings.
+//! Checks whether this host is missing anything that a process needs before it runs here: its user, its program, or a
+//! path in its settings.
 
 use std::path::Path;
 
@@ -8,8 +9,8 @@ use postroad_host::system::files::FileUser;
 
 use super::account::{Account, Identity};
 
-/// Why the process could not start, as far as that shows without starting it. `allowed` is the host's `workload.users`.
-/// It blocks.
+/// Returns the reason why the process could not start, as far as that can be determined without starting it. `allowed`
+/// is the host's `workload.users`. Performs blocking I/O.
 pub(super) fn find_obstacle(program: &ProgramSpec, allowed: Option<&[String]>) -> Option<String> {
     let own = (Uid::effective(), Gid::effective());
     let account = match Account::find(&program.settings, allowed, own) {
@@ -17,7 +18,7 @@ pub(super) fn find_obstacle(program: &ProgramSpec, allowed: Option<&[String]>) -
         Err(error) => return Some(error.to_string()),
     };
     match account.identity {
-        // On a host that limits users, a workload must not learn of paths that its user cannot see.
+        // On a host that restricts users, a workload must not be able to probe for paths that its user cannot see.
         Some(Identity { user, group, groups }) if allowed.is_some() => {
             FileUser { user, group, groups }.act(|| Ok(find_missing_path(program))).ok()?
         }

@@ -1,5 +1,4 @@
-//! Reads the kernel's process list: which process descends from which, and whether a pid still belongs to the same
-//! process.
+//! Process helpers based on `/proc`: finds descendants, detects PID reuse, and signals and reaps processes.
 
 use std::{fs, io};
 
@@ -13,27 +12,27 @@ use rustix::{
 };
 use serde::{Deserialize, Serialize};
 
-/// This program, also after an update has replaced its file.
+/// The path of the running binary. It stays valid after an update replaces the file.
 pub const OWN_PROGRAM: &str = postroad_host::system::OWN_PROGRAM;
 
-/// The first word of the command lines that only this program uses.
+/// The first argument of Postroad's internal helper commands.
 pub(super) const KEEPER: &str = "keeper";
 
-/// The exit status of a process that SIGKILL has ended.
+/// The exit status of a process that was killed by SIGKILL.
 pub(super) const KILLED: u8 = 128 + 9;
 
-/// A process by its number and its start, since numbers are used again.
+/// Identifies a process by its PID and start time, because PIDs are reused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct ProcessIdentity {
     pid: i32,
-    /// In the kernel's ticks since the boot.
+    /// The start time, in clock ticks since boot.
     started: u64,
 }
 
-/// What `/proc` says of a process.
+/// The relevant fields of `/proc/PID/stat`.
 struct Stat {
     parent: i32,
-    /// It has exited, and its parent has not asked for its status yet.
+    /// Whether the process has exited but has not been reaped.
     is_dead: bool,
     is_busy: bool,
     started: u64,
@@ -41,7 +40,7 @@ struct Stat {
 
 fn stat(pid: i32) -> Option<Stat> {
     let text = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
-    // The second field is a name in parentheses, which may hold anything.
+    // The second field is the command name in parentheses, which can contain any character.
     let fields: Vec<&str> = text.rsplit_once(')')?.1.split_whitespace().collect();
     let is_dead = matches!(*fields.first()?, "Z" | "X");
     let parent = fields.get(1)?.parse().ok()?;
@@ -49,18 +48,18 @@ fn stat(pid: i32) -> Option<Stat> {
     Some(Stat { parent, is_dead, is_busy: matches!(fields[0], "R" | "D"), started })
 }
 
-/// Whether a thread runs, or sleeps where no signal wakes it. A frozen one does neither.
+/// Returns whether a thread is running or in uninterruptible sleep. A frozen thread is neither.
 pub(super) fn is_busy(thread: i32) -> bool {
     stat(thread).is_some_and(|stat| stat.is_busy)
 }
 
-/// The memory that these processes hold together. The pages of files and of shared memory count only for the process that
-/// has most of them, since the processes of one program mostly share theirs.
+/// Estimates the total resident memory of these processes. File-backed and shared pages are counted only for the
+/// process that has the most, because the processes of one program share most of them.
 pub(super) fn resident_bytes(processes: &[i32]) -> Option<u64> {
     let mut private_pages = 0;
     let mut shared_pages = None;
     for process in processes {
-        // It may have ended meanwhile.
+        // The process may have exited in the meantime.
         let statm = fs::read_to_string(format!("/proc/{process}/statm")).unwrap_or_default();
         let pages: Vec<u64> = statm.split(' ').take(3).filter_map(|count| count.parse().ok()).collect();
         if let [_, resident, shared] = pages[..] {
@@ -72,21 +71,21 @@ pub(super) fn resident_bytes(processes: &[i32]) -> Option<u64> {
     Some((private_pages + shared_pages?) * page_bytes)
 }
 
-/// Every process.
+/// Lists all PIDs.
 pub(super) fn all() -> impl Iterator<Item = i32> {
     let entries = fs::read_dir("/proc").into_iter().flatten().flatten();
     entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok())
 }
 
 impl ProcessIdentity {
-    /// The process that has this number now.
+    /// Identifies the process that currently has this PID.
     pub(super) fn of(pid: Pid) -> io::Result<Self> {
         let pid = pid.as_raw_nonzero().get();
         let stat = stat(pid).ok_or_else(|| io::Error::other("the replica's first process has exited"))?;
         Ok(Self { pid, started: stat.started })
     }
 
-    /// The living processes that descend from it.
+    /// Lists the living descendants of the process.
     pub(super) fn descendants(self) -> Vec<i32> {
         descendants(self.pid)
     }
@@ -95,7 +94,7 @@ impl ProcessIdentity {
         stat(self.pid).is_some_and(|stat| stat.started == self.started && !stat.is_dead)
     }
 
-    /// Kills the process, and returns whether it was gone already.
+    /// Kills the process, and returns whether it was already gone.
     pub(super) fn kill(self) -> bool {
         let Some(pid) = Pid::from_raw(self.pid) else { return true };
         // The pidfd is opened before the check, so that the signal cannot reach another process that has reused the
@@ -111,7 +110,7 @@ impl ProcessIdentity {
     }
 }
 
-/// The processes that descend from one; the dead are left out.
+/// Lists the descendants of a process, excluding zombies.
 fn descendants(ancestor: i32) -> Vec<i32> {
     let living: Vec<(i32, i32)> =
         all().filter_map(|pid| stat(pid).filter(|stat| !stat.is_dead).map(|stat| (pid, stat.parent))).collect();
@@ -125,16 +124,15 @@ fn descendants(ancestor: i32) -> Vec<i32> {
     family.split_off(1)
 }
 
-/// Sends a signal to each process that descends from this one.
+/// Sends a signal to every descendant of this process.
 pub(super) fn signal_descendants(signal: Signal) {
     for pid in descendants(getpid().as_raw_nonzero().get()).into_iter().filter_map(Pid::from_raw) {
-        // It may stop at this moment.
+        // Ignore errors, because the process may have just exited.
         let _ = kill_process(pid, signal);
     }
 }
 
-/// Takes dead children off the kernel's list, and tells `on_exit` each one's exit status. Returns whether this process
-/// has no child any more.
+/// Reaps exited children, and calls `on_exit` with each exit status. Returns whether this process has no children left.
 pub(super) fn reap(mut on_exit: impl FnMut(Pid, u8)) -> bool {
     loop {
         match wait(WaitOptions::NOHANG) {
@@ -146,19 +144,19 @@ pub(super) fn reap(mut on_exit: impl FnMut(Pid, u8)) -> bool {
     }
 }
 
-/// As shells have it.
+/// Converts a wait status the way a shell does: a fatal signal becomes 128 plus its number.
 pub(super) fn exit_status(status: WaitStatus) -> u8 {
     let signal = || status.terminating_signal().map(|signal| 128 + signal);
     status.exit_status().or_else(signal).and_then(|status| status.try_into().ok()).unwrap_or(u8::MAX)
 }
 
-/// For a process that holds secrets, which a core dump would put on a disk. The kernel undoes this when the process
+/// Disables core dumps, which would write this process's secrets to disk. The kernel resets this when the process
 /// changes its user or executes a program.
 pub(super) fn forbid_core_dumps() -> io::Result<()> {
     Ok(set_dumpable_behavior(DumpableBehavior::NotDumpable)?)
 }
 
-/// Which boot of the host this is.
+/// Returns the host's current boot ID.
 pub(super) fn boot() -> String {
     fs::read_to_string("/proc/sys/kernel/random/boot_id").unwrap_or_default().trim().to_owned()
 }

@@ -1,5 +1,5 @@
-//! What a node does with replicas: start one, find those that run after a restart, talk to their keepers, learn of
-//! their end.
+//! The node's interface to replicas. It starts them, finds running replicas after a restart, talks to their keepers,
+//! and reports when they stop.
 
 use std::{
     fs::{self, DirBuilder},
@@ -42,35 +42,34 @@ use super::{
     process::boot,
 };
 
-/// How long a keeper may take to start a replica, or to answer a new node. It takes milliseconds; one that hangs is
-/// killed.
+/// How long a keeper may take to start a replica or to respond to a restarted node. This normally takes milliseconds,
+/// and a keeper that exceeds the limit is killed.
 pub(super) const ANSWER_MAX: Duration = Duration::from_secs(10);
 
-/// How often what a dead keeper has left is killed, until it is gone.
+/// How often the leftovers of a dead keeper are killed again until they are gone.
 const KILL_AGAIN: Duration = Duration::from_millis(10);
 
-/// How long after its timeout the answer to a check may come. Its command has to be killed first, also on a
-/// busy host.
+/// How long after a check's timeout its reply may arrive. The command has to be killed first, even on a busy host.
 const CHECK_ANSWER_MAX: Duration = Duration::from_secs(5);
 
-/// Answers that wait to be read. A node has one check, one reload, one hold and one freeze under way for a replica.
+/// The queue size for unread replies. A node has at most one check, reload, hold and freeze in flight for each replica.
 const ANSWERS_MAX: usize = 16;
 
-/// What a request to a replica fails with once the replica is gone.
+/// The error for a request to a replica that has stopped.
 pub(super) const STOPPED: &str = "the replica has stopped";
 
 const STARTED_EARLIER: &str = "an earlier release has started the replica, so it must be restarted first";
 
-/// Where replicas are, in the data directory.
+/// The name of the replica directory inside the data directory.
 const DIRECTORY: &str = "workloads";
 
-/// Where the replicas of the node with this data directory are.
+/// Returns the replica directory of the node with this data directory.
 pub fn directory(data: &Path) -> PathBuf {
     data.join(DIRECTORY)
 }
 
-/// The file with the newest output of a workload's replicas on this host. Older output is in the file next to it that
-/// ends in `.log.1`.
+/// Returns the file with the latest output of a workload's replicas on this host. Older output is in the adjacent
+/// `.log.1` file.
 pub fn output_file(data: &Path, workload: &Name) -> PathBuf {
     directory(data).join(message::output_file(workload))
 }
@@ -82,13 +81,13 @@ pub struct Replicas {
     program: PathBuf,
 }
 
-/// A replica and its keeper, which stops it in time whether or not this exists.
+/// A handle to a replica and its keeper. The keeper stops the replica on time even if this handle is dropped.
 #[derive(Debug)]
 pub struct RunningReplica {
     record: KeeperRecord,
     /// The keeper's working directory.
     directory: PathBuf,
-    /// As the keeper has last reported them.
+    /// The container state that the keeper last reported.
     containers: watch::Receiver<Option<ContainerRecord>>,
     shortened: watch::Receiver<Option<Shortened>>,
     orders: Outgoing,
@@ -98,22 +97,22 @@ pub struct RunningReplica {
 }
 
 impl Replicas {
-    /// The replicas of the node with this data directory. `program` is [`OWN_PROGRAM`](super::OWN_PROGRAM), except in
-    /// tests.
+    /// Opens the replicas of the node with this data directory. `program` is [`OWN_PROGRAM`](super::OWN_PROGRAM),
+    /// except in tests.
     ///
-    /// # Errors
-    /// When the directory for replicas cannot be made.
+    /// # Errors Fails if the replica directory cannot be created.
     pub fn open(data: &Path, program: impl Into<PathBuf>) -> io::Result<Self> {
         Self::open_in(&directory(data), program)
     }
 
-    /// The replicas of a node that starts none. It may have some from before, and otherwise gets no directory for them.
+    /// Opens the replicas of a node that does not start any, but may still have some from earlier. No directory is
+    /// created.
     pub(super) fn remaining(data: &Path, program: impl Into<PathBuf>) -> Self {
         let directory = directory(data);
         Self { directory: directory.canonicalize().unwrap_or(directory), program: program.into() }
     }
 
-    /// The replicas whose keepers have their files in this directory.
+    /// Opens the replicas whose keepers store their files in this directory.
     pub(super) fn open_in(directory: &Path, program: impl Into<PathBuf>) -> io::Result<Self> {
         match DirBuilder::new().mode(0o700).create(directory) {
             Err(error) if error.kind() != io::ErrorKind::AlreadyExists => return Err(error),
@@ -122,25 +121,24 @@ impl Replicas {
         Ok(Self { directory: directory.canonicalize()?, program: program.into() })
     }
 
-    /// The file with the newest output of a workload's replicas.
+    /// Returns the file with the latest output of a workload's replicas.
     pub(super) fn output_file(&self, workload: &Name) -> PathBuf {
         self.directory.join(message::output_file(workload))
     }
 
-    /// Starts a replica. If this is dropped before it completes, the replica may run all the same, and [`Self::find`]
-    /// finds it.
+    /// Starts a replica. If the future is dropped before it completes, the replica may still run, and [`Self::find`]
+    /// will find it.
     ///
-    /// # Errors
-    /// Why not. Nothing of the replica is left then.
+    /// # Errors Returns the reason why the replica did not start. Nothing of it is left behind.
     pub async fn start(&self, spec: &ReplicaSpec) -> Result<RunningReplica, StartError> {
         self.start_keeper(&spec.label, spec.to_line()).await
     }
 
-    /// The same with the first line of any kind of keeper.
+    /// Like [`Self::start`], but takes the encoded first message, so it works for any kind of keeper.
     pub(super) async fn start_keeper(&self, label: &ReplicaLabel, line: String) -> Result<RunningReplica, StartError> {
         let (mut stream, child) = activation::start_keeper(&self.program, &self.directory).await?;
         let answer = async move {
-            // A keeper that has stopped instead sends no report either.
+            // Ignore errors. If the keeper has exited, no report arrives either.
             let _ = stream.write_all(line.as_bytes()).await;
             let (mut reports, orders) = split(stream);
             (reports.next().await, reports, orders)
@@ -148,12 +146,12 @@ impl Replicas {
         match timeout(ANSWER_MAX, answer).await {
             Ok((Some(Report::Running(record)), reports, orders)) => Ok(self.watch(*record, reports, orders)),
             Ok((Some(Report::Gone(ReplicaEnd::NotStarted(error))), ..)) => Err(error),
-            // It was told to stop before it had executed the program.
+            // The replica was told to stop before it executed the program.
             Ok((Some(Report::Gone(_)), ..)) => Err(StartError::TooLate),
             silent => {
                 let error = if silent.is_ok() { "it has stopped" } else { "it does not answer" };
-                // Closing the connection cancels the start: a keeper writes its record first, and then starts nothing
-                // if its connection is closed.
+                // Closing the connection cancels the start, because a keeper writes its record first and then starts
+                // nothing if its connection is closed.
                 drop(silent);
                 if let Some(mut child) = child {
                     child.kill().await?;
@@ -166,12 +164,11 @@ impl Replicas {
         }
     }
 
-    /// The replicas that the node's last run has left. One whose keeper is dead or silent is killed at once, and
-    /// [`RunningReplica::ended`] tells when that is proved, as for all others. It is for a node's start: later, what is
-    /// just being started would look like something left behind.
+    /// Finds the replicas that the node's previous run left behind. A replica whose keeper is dead or unresponsive is
+    /// killed immediately, and [`RunningReplica::ended`] reports when it is proven gone, as for any replica. Call this
+    /// only at node startup, because later it would mistake a starting replica for a leftover.
     ///
-    /// # Errors
-    /// When the directory cannot be read.
+    /// # Errors Fails if the directory cannot be read.
     pub async fn find(&self) -> io::Result<Vec<RunningReplica>> {
         let mut found = Vec::new();
         if !self.directory.try_exists()? {
@@ -182,10 +179,10 @@ impl Replicas {
             let extension = path.extension().and_then(|extension| extension.to_str()).unwrap_or_default();
             match read_record(&path.with_extension("json")) {
                 Some(record) if extension == "json" => found.push(self.adopt(record).await?),
-                // A keeper that was killed before it started its replica, or a crash of the host, has left half of the
-                // files.
+                // These files are left over from a host crash, or from a keeper that was killed before it started its
+                // replica.
                 None if matches!(extension, "json" | "new" | "socket") => match fs::remove_file(path) {
-                    // A replica that was found earlier may have ended meanwhile, and its files with it.
+                    // A replica that was found earlier may have stopped in the meantime and removed its files.
                     Err(error) if error.kind() == io::ErrorKind::NotFound => {}
                     removed => removed?,
                 },
@@ -210,7 +207,7 @@ impl Replicas {
         Ok(self.watch(record, reports, orders))
     }
 
-    /// Waits for the replica's end in the background.
+    /// Spawns a task that follows the keeper's reports until the replica stops.
     fn watch(&self, record: KeeperRecord, mut reports: Incoming, orders: Outgoing) -> RunningReplica {
         let (ended, end) = watch::channel(None);
         let (answered, answers) = broadcast::channel(ANSWERS_MAX);
@@ -248,27 +245,27 @@ impl Replicas {
 }
 
 impl RunningReplica {
-    /// Which one it is.
+    /// Returns the replica's workload and epoch.
     pub const fn label(&self) -> &ReplicaLabel {
         &self.record.label
     }
 
-    /// How it is held together.
+    /// Returns how the replica's processes are contained.
     pub const fn containment(&self) -> ContainmentKind {
         self.record.containment
     }
 
-    /// Its cgroup, if it has one.
+    /// Returns the replica's cgroup, if it has one.
     pub(super) fn group(&self) -> Option<Cgroup> {
         self.record.group.clone().map(Cgroup::at)
     }
 
-    /// Nothing for a program.
+    /// Returns the container state, or `None` for a process replica.
     pub(super) fn containers(&self) -> Option<ContainerRecord> {
         self.containers.borrow().clone()
     }
 
-    /// Completes when the keeper has reported a change of its containers since this was called.
+    /// Completes when the keeper reports a change to its containers after this call.
     pub(super) fn containers_changed(&self) -> impl Future<Output = ()> + Send + use<> {
         let mut containers = self.containers.clone();
         containers.mark_unchanged();
@@ -279,39 +276,37 @@ impl RunningReplica {
         }
     }
 
-    /// Those of its limits that this host enforces.
+    /// Returns the limits that this host actually enforces.
     pub const fn limits(&self) -> Limits {
         self.record.limits
     }
 
-    /// Tells the keeper something, without waiting.
+    /// Sends an order to the keeper without blocking.
     ///
-    /// # Errors
-    /// When the keeper has stopped, or hangs. The replica stops all the same: by its deadline at the latest.
+    /// # Errors Fails if the keeper has exited or is hung. The replica still stops, by its deadline at the latest.
     pub fn order(&self, order: Order) -> io::Result<()> {
         self.orders.send(&order)
     }
 
-    /// The keeper's latest answer to [`Order::Shorten`].
+    /// Returns the keeper's latest reply to [`Order::Shorten`].
     #[doc(hidden)]
     pub fn shortened(&self) -> Option<Shortened> {
         *self.shortened.borrow()
     }
 
-    /// Runs the command of a health check inside the replica.
+    /// Runs a health check command inside the replica.
     ///
-    /// # Errors
-    /// Why the check has failed, as a sentence.
+    /// # Errors Returns a sentence that explains why the check failed.
     pub async fn check(&self, command: Vec<String>, timeout: Duration) -> Result<(), String> {
         self.request(Action::Check { command, timeout }, timeout.saturating_add(CHECK_ANSWER_MAX)).await
     }
 
-    /// Where the process of an operator's command finds the node's socket.
+    /// Returns the directory in which the helper for an operator's command looks for the node's socket.
     pub(super) fn command_directory(&self) -> Result<&Path, String> {
         if self.record.takes_commands { Ok(&self.directory) } else { Err(STARTED_EARLIER.to_owned()) }
     }
 
-    /// Fails if another program listens on the replica's port of the host.
+    /// Fails if another program is listening on the replica's port on the host.
     pub(super) async fn check_port(self: Arc<Self>, port: u16) -> Result<(), String> {
         let looking = tokio::task::spawn_blocking(move || {
             self.listeners.check(port, || match self.containers() {
@@ -325,19 +320,18 @@ impl RunningReplica {
 
     /// Sends a signal to the replica's program.
     ///
-    /// # Errors
-    /// Why the program has not got it, as a sentence.
+    /// # Errors Returns a sentence that explains why the signal was not delivered.
     pub async fn reload(&self, signal: ProcessSignal) -> Result<(), String> {
         self.request(Action::Reload(signal), ANSWER_MAX).await
     }
 
-    /// Has the keeper freeze every process for at most so long, and completes when they are frozen.
+    /// Asks the keeper to freeze every process for up to `at_most`, and completes when they are frozen.
     #[doc(hidden)]
     pub async fn freeze(&self, at_most: Duration) -> Result<(), String> {
         self.pause(Pause::Freeze(at_most), at_most.saturating_add(ANSWER_MAX)).await?.outcome
     }
 
-    /// Thaws them, and says for how long they were frozen. It fails unless the freeze was unbroken.
+    /// Thaws the processes, and returns how long they were frozen. Fails if the freeze was interrupted.
     #[doc(hidden)]
     pub async fn thaw(&self) -> Result<Duration, String> {
         let answer = self.pause(Pause::Thaw, ANSWER_MAX).await?;
@@ -364,7 +358,7 @@ impl RunningReplica {
         if !self.record.takes_requests {
             return Err(STARTED_EARLIER.to_owned());
         }
-        // With the process's number, so that a late answer to the node's last run matches no request of this one.
+        // Include the PID, so that a late reply to the node's previous run cannot match a request from this run.
         let request = (u64::from(std::process::id()) << 40) + REQUESTS.fetch_add(1, Ordering::Relaxed);
         let mut answers = self.answers.resubscribe();
         self.orders.send(&Request { request, action }).map_err(|_| "its keeper takes no requests".to_owned())?;
@@ -381,15 +375,14 @@ impl RunningReplica {
         timeout(within, answer).await.unwrap_or_else(late)
     }
 
-    /// Completes when it is proved that nothing of the replica is left and nothing can start in its place, with the
-    /// reason.
+    /// Waits until it is proven that no process of the replica is left and none can start, and returns the reason.
     pub async fn ended(&self) -> ReplicaEnd {
         let mut end = self.end.clone();
         let ended = end.wait_for(Option::is_some).await.ok().and_then(|end| end.clone());
         match ended {
             Some(end) => end,
-            // Another node has taken over the keeper, or this node is stopping. Either way, the end cannot be proved
-            // here.
+            // Another node process has taken over the keeper, or this node is stopping. Either way, the stop cannot be
+            // proven here.
             None => std::future::pending().await,
         }
     }
@@ -399,11 +392,12 @@ fn read_record(path: &Path) -> Option<KeeperRecord> {
     read(&fs::read_to_string(path).ok()?)
 }
 
-/// Kills what a dead keeper has left, however long it takes: what is not proved gone may still run.
+/// Kills whatever a dead keeper left behind. There is no timeout, because anything that is not proven gone may still be
+/// running.
 async fn end_remains(record: &KeeperRecord, directory: &Path) {
     let group = record.group.clone().map(Cgroup::at);
     let enclosure = record.containers.as_ref().map(|containers| &containers.enclosure);
-    // Nothing outlives a boot, and its numbers mean other processes now.
+    // Nothing survives a reboot, after which the recorded PIDs belong to other processes.
     while record.boot == boot() {
         let mut is_gone = record.keeper.kill() && record.first.kill();
         if let Some(group) = &group {
@@ -422,7 +416,7 @@ async fn end_remains(record: &KeeperRecord, directory: &Path) {
         sleep(KILL_AGAIN).await;
     }
     for file in [record.label.record_file(), record.label.socket_file()] {
-        // The keeper may have come that far itself.
+        // The keeper may have removed the file itself.
         let _ = fs::remove_file(directory.join(file));
     }
 }
@@ -456,7 +450,8 @@ mod tests {
             fs::write(replicas.directory.join(record.label.record_file()), message::line(&record)).unwrap();
             fs::write(replicas.directory.join(record.label.socket_file()), "").unwrap();
         }
-        // On a thread of its own, the search runs beside the tasks that remove the files of what it has found.
+        // Run the search on its own thread, so that it races with the tasks that remove the files of the replicas it
+        // found.
         let runtime = tokio::runtime::Handle::current();
         let found = tokio::task::spawn_blocking(move || runtime.block_on(replicas.find())).await.unwrap();
         assert_eq!(found.unwrap().len(), 20);

@@ -1,4 +1,4 @@
-//! The node's port for replicas, over the keepers of this host.
+//! Implements the node's replica port for process workloads, using this host's keepers.
 
 use std::{path::Path, sync::Arc, time::Duration};
 
@@ -38,15 +38,15 @@ use super::{
 };
 pub use crate::deprecated::in_workload_runner::*;
 
-/// Orders that wait until a replica has started. Renewals come twice a second, and a keeper that takes longer than some
-/// seconds is given up.
+/// The queue size for orders that arrive while a replica is starting. Renewals arrive twice per second, and a keeper
+/// that takes more than a few seconds is abandoned.
 const ORDERS_MAX: usize = 64;
 
-/// Where programs are looked for, as systemd has it for its services.
+/// The default `PATH`, which is the same as systemd's default for services.
 const PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 
-/// The placeholder program that a one-off's keeper runs. The real command runs beside it as one of `workload exec`
-/// does, which gives it its own input and output.
+/// The placeholder program that a one-off's keeper runs. The real command runs alongside it in the same way as a
+/// `workload exec` command, which gives it its own input and output.
 const IDLE: [&str; 2] = ["/bin/sleep", "2147483647"];
 
 /// Runs replicas on this host.
@@ -58,7 +58,7 @@ pub struct SystemReplicaRunner {
     data: SystemData,
 }
 
-/// A replica that is being started, or runs.
+/// A replica that is starting or running.
 #[derive(Debug)]
 struct SystemReplica {
     orders: mpsc::Sender<Order>,
@@ -69,16 +69,15 @@ struct SystemReplica {
 struct ReplicaState {
     gap: Option<String>,
     group: Option<Arc<Cgroup>>,
-    /// From its start to its end.
+    /// Set while the replica is running.
     running: Option<Arc<RunningReplica>>,
     end: Option<replica::ReplicaEnd>,
 }
 
 impl SystemReplicaRunner {
-    /// The replicas of the node with this data directory; `is_host` says whether it runs any.
+    /// Opens the runner for the node with this data directory. `is_host` is whether the node runs workloads.
     ///
-    /// # Errors
-    /// When the directory for replicas cannot be made.
+    /// # Errors Fails if the replica directory cannot be created.
     pub fn open(data: &Path, is_host: bool) -> Result<Self, Failure> {
         let opened =
             if is_host { Replicas::open(data, OWN_PROGRAM) } else { Ok(Replicas::remaining(data, OWN_PROGRAM)) };
@@ -90,14 +89,14 @@ impl SystemReplicaRunner {
         opened.map(|replicas| Self { replicas, is_host, allowed_users: None, data: SystemData::new(data, is_host) })
     }
 
-    /// Starts replicas and copies their data only as these users, which are the host's `workload.users`.
+    /// Restricts the users that replicas run as and that their data is copied as. This is the host's `workload.users`.
     #[must_use]
     pub fn allowing(mut self, allowed_users: Option<Vec<String>>) -> Self {
         self.data.allowed_users.clone_from(&allowed_users);
         Self { allowed_users, ..self }
     }
 
-    /// Finds the data of containers too, on this engine.
+    /// Sets the engine that is used to locate the data of containers.
     #[doc(hidden)]
     #[must_use]
     pub fn with_volumes_of(mut self, engine: SystemEngine) -> Self {
@@ -122,7 +121,7 @@ fn spec(start: ReplicaStart, allowed_users: Option<Vec<String>>) -> ReplicaSpec 
     }
 }
 
-/// What this host cannot promise of a replica.
+/// Describes any guarantee that this host cannot provide for a replica.
 fn gap(replica: &RunningReplica, wanted: Limits) -> Option<String> {
     if replica.limits() != wanted {
         return Some("some of its limits are not enforced: this host has no cgroups for them".to_owned());
@@ -131,7 +130,7 @@ fn gap(replica: &RunningReplica, wanted: Limits) -> Option<String> {
 }
 
 impl SystemReplica {
-    /// Passes orders on once the replica runs, and learns of its end, beside everything else.
+    /// Spawns a task that forwards orders once the replica is running, and records when it stops.
     fn follow(
         starting: impl Future<Output = Result<RunningReplica, StartError>> + Send + 'static,
         limits: Limits,
@@ -153,7 +152,7 @@ impl SystemReplica {
                             biased;
                             end = replica.ended() => break end,
                             Some(order) = heard.recv() => {
-                                // One whose keeper is dead or hangs stops all the same.
+                                // Ignore errors, because the replica is stopped even if its keeper is dead or hung.
                                 let _ = replica.order(order);
                             }
                         }
@@ -169,7 +168,7 @@ impl SystemReplica {
     }
 }
 
-/// The replica, once it has started.
+/// Waits for the replica to start, and returns it.
 async fn running(mut state: watch::Receiver<ReplicaState>) -> Result<Arc<RunningReplica>, String> {
     let known = state.wait_for(|state| state.running.is_some() || state.end.is_some()).await;
     known.ok().and_then(|state| state.running.clone()).ok_or_else(|| STOPPED.to_owned())
@@ -196,7 +195,7 @@ impl From<ReplicaEnd> for replica::ReplicaEnd {
 
 impl ReplicaHandle for SystemReplica {
     fn order(&self, order: Order) {
-        // A full queue means that the keeper hangs: then the replica stops by its deadline.
+        // A full queue means that the keeper is hung, in which case the replica stops by its deadline.
         let _ = self.orders.try_send(order);
     }
 
@@ -219,7 +218,7 @@ impl ReplicaHandle for SystemReplica {
             let ended = state.wait_for(|state| state.end.is_some()).await.ok().and_then(|state| state.end.clone());
             match ended {
                 Some(end) => end,
-                // The node stops, and the replica goes on without it.
+                // The node is shutting down, and the replica keeps running without it.
                 None => std::future::pending().await,
             }
         })

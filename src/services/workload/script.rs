@@ -1,5 +1,5 @@
-//! Explains why an existing file could not be executed. The system's own error reports a missing file when the
-//! interpreter is missing, and a wrong format when there is no `#!`.
+//! Explains why an existing script could not be executed. The operating system's errors are misleading: it reports a
+//! missing file if the interpreter is missing, and an invalid format if there is no `#!`.
 
 use std::{
     fs::File,
@@ -9,8 +9,8 @@ use std::{
 
 use rustix::io::Errno;
 
-/// Why a script that exists cannot be executed. The keeper reports that to the node as a sentence, and the two may be
-/// of different releases. So only this type writes and recognises the sentence.
+/// The reason why an existing script cannot be executed. The keeper sends it to the node as text, and the two may be
+/// from different releases, so only this type formats and recognizes that text.
 pub(super) struct BadScript(String);
 
 impl BadScript {
@@ -25,10 +25,10 @@ impl BadScript {
     }
 }
 
-/// As much as the kernel reads of a script, in bytes.
+/// How many bytes of a script the kernel reads.
 const START_BYTES_MAX: u64 = 256;
 
-/// The cause that the start of the program's file shows, or else the system's error.
+/// Diagnoses the failure from the start of the program's file, or returns the original error.
 pub(super) fn explain(program: &Path, error: io::Error) -> io::Error {
     let mut start = Vec::new();
     let is_read = matches!(Errno::from_io_error(&error), Some(Errno::NOENT | Errno::NOEXEC))

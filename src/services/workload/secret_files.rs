@@ -1,6 +1,8 @@
-//! A replica's secrets as files. Those of a program are on a ramfs, which is never swapped, in the replica's own mount
-//! namespace. So the host sees only an empty directory, and the kernel removes the files with the replica's last
-//! process. Those of containers are in their gate, since the engine must find them.
+//! Provides a replica's secrets as files.
+//!
+//! For a process, the files are on a ramfs in the replica's own mount namespace. A ramfs is never swapped, the host
+//! sees only an empty directory, and the kernel removes the files when the replica's last process exits. For
+//! containers, the files are in the gate, because the engine must be able to find them.
 
 use std::{
     env,
@@ -15,13 +17,13 @@ use rustix::mount::{MountFlags, mount, mount_remount};
 
 use super::account::Identity;
 
-/// The name of the mount point in `/run`. Root makes it, or systemd does for the keepers' unit.
+/// The name of the mount point in `/run`. It is created by root, or by systemd for the keeper unit.
 pub const RUNTIME_DIRECTORY: &str = "postroad-secrets";
 
-/// The mount point in the directory of replicas, for a node that may not write to `/run`.
+/// The fallback mount point in the replica directory, for a node that cannot write to `/run`.
 const OWN_DIRECTORY: &str = "secrets";
 
-/// Makes the files, which only their owner can read, and returns their directory.
+/// Creates the files, readable only by their owner, and returns their directory.
 pub(super) fn provide(files: &[(&str, &[u8])], owner: Option<&Identity>) -> io::Result<PathBuf> {
     let directory = mount_point(owner.is_none())?;
     let flags = MountFlags::NOSUID | MountFlags::NODEV | MountFlags::NOEXEC;
@@ -37,8 +39,8 @@ pub(super) fn provide(files: &[(&str, &[u8])], owner: Option<&Identity>) -> io::
     Ok(directory)
 }
 
-/// Makes the gate of containers, with the files that all of them get. Every user of a container may read those, and the
-/// directory around the gate keeps the host's users out.
+/// Creates a gate directory with the secret files that all containers share. Any user in a container can read them,
+/// while the gate's parent directory keeps the host's users out.
 pub(super) fn provide_in_gate(gate: &Path, secrets: &[ReplicaSecret]) -> io::Result<()> {
     let directory = gate.join("secrets");
     fs::create_dir_all(&directory)?;
@@ -53,7 +55,7 @@ pub(super) fn provide_in_gate(gate: &Path, secrets: &[ReplicaSecret]) -> io::Res
     fs::set_permissions(gate, Permissions::from_mode(0o755))
 }
 
-/// Makes one file, which only its owner can read, and returns its path.
+/// Creates one file, readable only by its owner, and returns its path.
 fn write(directory: &Path, name: &str, value: &[u8]) -> io::Result<PathBuf> {
     if Path::new(name).file_name().is_none_or(|plain| plain != name) {
         return Err(io::Error::other(format!("{name:?} is not a plain file name")));
@@ -63,7 +65,8 @@ fn write(directory: &Path, name: &str, value: &[u8]) -> io::Result<PathBuf> {
     Ok(path)
 }
 
-/// The directory of replicas is closed to all but the node's user.
+/// Creates the mount point. The fallback works only for the node's own user, because no one else can enter the replica
+/// directory.
 fn mount_point(is_nodes_user: bool) -> io::Result<PathBuf> {
     let make = |path: PathBuf| fs::create_dir_all(&path).map(|()| path);
     match make(Path::new("/run").join(RUNTIME_DIRECTORY)) {

@@ -1,4 +1,5 @@
-//! The signals of a replica: those that its workload names, and those that its first process waits for.
+//! Signal helpers for replicas: maps a workload's configured signals to system signals, and lets the first process wait
+//! for signals.
 
 use std::{
     io,
@@ -28,15 +29,16 @@ pub(super) const fn system_signal(signal: ProcessSignal) -> Signal {
     }
 }
 
-/// Gives the programs that this process executes the default action for these signals. A program inherits an ignored
-/// signal, but not a handler, so this installs handlers.
+/// Ensures that programs executed by this process get the default action for these signals. It installs handlers,
+/// because `exec` preserves an ignored signal but resets a handler.
 pub(super) fn stop_ignoring(signals: &[Signal]) -> io::Result<()> {
     let runtime = runtime::Builder::new_current_thread().enable_io().build()?;
     let _entered = runtime.enter();
     signals.iter().try_for_each(|ignored| signal(SignalKind::from_raw(ignored.as_raw())).map(drop))
 }
 
-/// Signals that are blocked, and read from a descriptor instead. Children inherit the block until [`unblock_all`].
+/// A set of blocked signals that are read from a signalfd. Children inherit the signal mask until they call
+/// [`unblock_all`].
 pub(super) struct BlockedSignals(SignalFd);
 
 impl BlockedSignals {
@@ -49,7 +51,7 @@ impl BlockedSignals {
         Ok(Self(SignalFd::with_flags(&set, SfdFlags::SFD_NONBLOCK | SfdFlags::SFD_CLOEXEC)?))
     }
 
-    /// Takes the signals that have come, as their numbers.
+    /// Consumes the pending signals, and returns their numbers.
     pub(super) fn take(&self) -> Vec<i32> {
         std::iter::from_fn(|| self.0.read_signal().ok().flatten()).map(|info| info.ssi_signo.cast_signed()).collect()
     }

@@ -1,4 +1,4 @@
-//! Reads the listeners from the kernel's tables of TCP sockets.
+//! Lists listening TCP sockets from the kernel's socket tables.
 
 mod diagnosis;
 
@@ -8,7 +8,7 @@ use std::{
     net::IpAddr,
 };
 
-/// The state of a listening socket in those tables.
+/// The value of the state column for a listening socket.
 const LISTENING: &str = "0A";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -19,12 +19,13 @@ pub(super) struct Listener {
     pub(super) inode: u64,
 }
 
-/// The listeners in the network of a process. One that has ended has none.
+/// Lists the listeners in a process's network namespace. The list is empty if the process has exited.
 pub(super) fn listeners_of(pid: u32) -> Vec<Listener> {
     read_tables(&format!("/proc/{pid}/net"))
 }
 
-/// The listeners on a port of this host. The tables give the same answer more slowly, where the kernel cannot be asked.
+/// Lists the listeners on a port of this host. If netlink is unavailable, it falls back to the slower tables in
+/// `/proc`.
 pub(super) fn own_listeners(port: u16) -> Vec<Listener> {
     diagnosis::listeners_on(port).unwrap_or_else(|_| {
         let mut listeners = read_tables("/proc/self/net");
@@ -36,20 +37,20 @@ pub(super) fn own_listeners(port: u16) -> Vec<Listener> {
 fn read_tables(directory: &str) -> Vec<Listener> {
     let mut listeners = Vec::new();
     for name in ["tcp", "tcp6"] {
-        // A host without IPv6 lacks the second table.
+        // A host without IPv6 does not have the second table.
         let Ok(table) = File::open(format!("{directory}/{name}")) else { continue };
-        // Listeners come first, and connections may be very many.
+        // Stop at the first connection, because listeners come first and there may be many connections.
         listeners.extend(BufReader::new(table).lines().skip(1).map_while(|line| parse(&line.ok()?)));
     }
     listeners
 }
 
-/// A line of `/proc/net/tcp` or `tcp6`, if it is that of a listener.
+/// Parses a line of `/proc/net/tcp` or `tcp6`. Returns `None` unless it describes a listener.
 fn parse(line: &str) -> Option<Listener> {
     let fields: Vec<&str> = line.split_whitespace().collect();
     let [_, local, _, LISTENING, _, _, _, user, _, inode, ..] = fields[..] else { return None };
     let (address, port) = local.split_once(':')?;
-    // The address is printed in words of 32 bits, each in the processor's byte order.
+    // The address is printed as 32-bit words, each in native byte order.
     let mut bytes = Vec::new();
     for start in (0..address.len()).step_by(8) {
         bytes.extend(u32::from_str_radix(address.get(start..start + 8)?, 16).ok()?.to_ne_bytes());

@@ -1,8 +1,9 @@
-//! A process that lives for one freeze, and ends it if the keeper cannot. The kernel has no timer for a freeze. Without
-//! this, one would outlast a keeper that is suspended, or that dies while its containers are not tied to it.
+//! A helper process that lives for one freeze, and thaws the replica if the keeper cannot. The kernel has no timeout
+//! for a freeze. Without this helper, a replica would stay frozen if its keeper were suspended, or died while its
+//! containers were not tied to it.
 //!
-//! The keeper sends it each open `cgroup.freeze`, a message without a file, and the deadline. Another byte says that the
-//! keeper has thawed the replica itself.
+//! The keeper sends the helper each open `cgroup.freeze` file, then a message without a file, and then the deadline.
+//! One more byte means that the keeper has thawed the replica itself.
 
 use std::{
     fs::File,
@@ -24,10 +25,10 @@ use super::{
     process::{KEEPER, OWN_PROGRAM},
 };
 
-/// The word after [`KEEPER`] on the command line.
+/// The argument after [`KEEPER`] that selects this helper.
 pub(super) const PART: &str = "thaw";
 
-/// The keeper's side. The process exits without thawing when this is dropped.
+/// The keeper's handle to the helper. Dropping it makes the helper exit without thawing.
 pub(super) struct Thawer(UnixStream);
 
 impl Thawer {
@@ -35,13 +36,14 @@ impl Thawer {
         let (stream, theirs) = UnixStream::pair()?;
         stream.set_nonblocking(true)?;
         let mut command = Command::new(OWN_PROGRAM);
-        // The runtime reaps it. What stops the keeper's process group does not reach it.
+        // The runtime reaps the helper. It gets its own process group, so that signals to the keeper's group do not
+        // stop it.
         command.args([KEEPER, PART]).process_group(0).stdin(OwnedFd::from(theirs)).stdout(Stdio::null()).spawn()?;
         Ok(Self(stream))
     }
 
-    /// Sends the thawer the switches and the deadline. No answer is needed: the socket keeps the messages, even after
-    /// the keeper's death.
+    /// Sends the switches and the deadline to the helper. No reply is needed, because the socket buffers the messages
+    /// even if the keeper dies.
     pub(super) fn guard<'a>(&self, switches: impl Iterator<Item = &'a File>, until: MonotonicTime) -> io::Result<()> {
         for switch in switches {
             descriptors::send(&self.0, &[switch.try_clone()?.into()])?;
@@ -53,12 +55,12 @@ impl Thawer {
 
 impl Drop for Thawer {
     fn drop(&mut self) {
-        // It has exited if the deadline has passed.
+        // Ignore errors, because the helper has already exited if the deadline has passed.
         let _ = descriptors::send(&self.0, &[]);
     }
 }
 
-/// The process itself.
+/// The helper's entry point.
 pub(super) fn run(mut keeper: &UnixStream) -> io::Result<u8> {
     let mut switches = Vec::new();
     let mut until = [0; 8];
@@ -69,7 +71,7 @@ pub(super) fn run(mut keeper: &UnixStream) -> io::Result<u8> {
     let until = Duration::from_nanos(u64::from_le_bytes(until));
     loop {
         let now = Duration::try_from(clock_gettime(ClockId::Boottime)).unwrap_or(until);
-        // Zero would mean no limit.
+        // The timeout must not be zero.
         keeper.set_read_timeout(Some(until.saturating_sub(now).max(Duration::from_micros(1))))?;
         match keeper.read(&mut [0]) {
             Ok(1) => return Ok(0),

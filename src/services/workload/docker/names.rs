@@ -1,4 +1,5 @@
-//! The names and labels of what a node creates on its engine. Only what has these labels is ever removed.
+//! The names and labels of the objects that a node creates in its engine. A node only removes objects that have these
+//! labels.
 
 use std::collections::BTreeMap;
 
@@ -7,34 +8,35 @@ use postroad_cluster::workload::lease::Epoch;
 use postroad_core::collect::Collect;
 use serde_json::Value;
 
-/// Tells this node's containers and networks from those of another node that uses the same engine.
+/// Distinguishes this node's containers and networks from those of another node on the same engine.
 pub const OWNER: &str = "postroad.owner";
 pub const WORKLOAD: &str = "postroad.workload";
 pub const EPOCH: &str = "postroad.epoch";
 
-/// `true` on the container that keeps this host's volumes from being pruned. It belongs to no replica.
+/// Set to `true` on the container that protects this host's volumes from pruning. That container belongs to no replica.
 pub(super) const HOLDER: &str = "postroad.holder";
 
-/// `true` on a container that is meant to exit while the others of its project go on.
+/// Set to `true` on a container that is expected to exit while the rest of its project keeps running.
 pub const ONE_OFF: &str = "postroad.one-off";
 
-/// The digest of the settings with which a container of a project was created.
+/// The digest of the settings that a project's container was created with.
 pub(super) const SETTINGS: &str = "postroad.settings";
 
-/// A service's restart policy, as `docker update --restart` names it.
+/// A service's restart policy, in the syntax of `docker update --restart`.
 pub(super) const RESTART: &str = "postroad.restart";
 
-/// In JSON, the fingerprint of the files that an update has deployed into each source of a service's mounts.
+/// A JSON map from each of a service's mount sources to the fingerprint of the files that an update deployed there.
 pub(super) const FILES: &str = "postroad.files";
 
 /// The name that Compose would give a container.
 pub(super) const NAME: &str = "postroad.name";
 
-/// On what outlasts its replica: the epoch, a space, and the cgroup parent of the gate. An image that was committed
-/// from such a container passes the label on, so it counts only beside the same epoch.
+/// Marks a persistent object, which outlives its replica. The value is the epoch, a space, and the gate's cgroup
+/// parent. An image that is committed from such a container inherits the label, so it is valid only if the epoch label
+/// matches.
 pub(super) const LASTING: &str = "postroad.lasting";
 
-/// What follows a replica's name in the names of containers that are not complete yet.
+/// The suffix after the replica's name in the names of containers that are still being set up.
 pub(super) const DRAFT: &str = "_draft";
 
 pub const COMPOSE_PROJECT: &str = "com.docker.compose.project";
@@ -42,22 +44,23 @@ pub const COMPOSE_SERVICE: &str = "com.docker.compose.service";
 pub(super) const COMPOSE_NUMBER: &str = "com.docker.compose.container-number";
 pub(super) const COMPOSE_NEEDS: &str = "com.docker.compose.depends_on";
 
-/// Only a container that Compose has created has this label. Others inherit the project's from an image.
+/// Only containers that Compose created have this label. Other containers can inherit the project label from an image.
 pub(super) const COMPOSE_HASH: &str = "com.docker.compose.config-hash";
 
-/// A network's key in its project's files.
+/// A network's key in the project's Compose files.
 pub(super) const COMPOSE_NETWORK: &str = "com.docker.compose.network";
 
-/// `True` on a container of `docker compose run`, which is no part of its project.
+/// Set to `True` on a `docker compose run` container, which is not part of its project.
 pub const COMPOSE_RUN: &str = "com.docker.compose.oneoff";
 
-/// Where a container finds its replica's gate.
+/// The path at which containers mount their replica's gate.
 pub const GATE_MOUNT: &str = "/run/postroad";
 
-/// The epoch of containers that are only created to see whether the engine takes them. No replica has it.
+/// The epoch of dry-run containers, which are created only to check that the engine accepts them. No replica has this
+/// epoch.
 pub const TRIAL: Epoch = Epoch(0);
 
-/// How much of the owner is part of a name.
+/// How many characters of the owner mark are included in a name.
 const OWNER_CHARS: usize = 6;
 
 #[derive(Clone, Debug)]
@@ -66,7 +69,7 @@ pub struct Names {
 }
 
 impl Names {
-    /// `owner` consists of lower-case letters and digits.
+    /// `owner` must consist of lowercase letters and digits.
     pub const fn new(owner: String) -> Self {
         Self { owner }
     }
@@ -75,8 +78,8 @@ impl Names {
         &self.owner
     }
 
-    /// The name of a replica's container or Compose project. With the owner in it, it is neither a name that a person
-    /// would choose, nor one that an earlier cluster has left behind.
+    /// Returns the name of a replica's container or Compose project. It includes the owner mark, so that it cannot
+    /// collide with a name that a user chose or that an earlier cluster left behind.
     pub fn replica(&self, replica: &ReplicaId) -> String {
         let owner: String = self.owner.chars().take(OWNER_CHARS).collect();
         format!("{}-{}-{owner}", replica.workload, replica.epoch.0)
@@ -89,13 +92,13 @@ impl Names {
             .collect_map()
     }
 
-    /// The replica of this node that a container or network with these labels belongs to.
+    /// Returns the replica that a container or network with these labels belongs to, if it is one of this node's.
     pub(super) fn replica_of(&self, labels: &Value) -> Option<ReplicaId> {
         let creator = self.creator(labels)?;
         Some(if lasting_gate(labels).is_some() { ReplicaId::lasting(creator.workload) } else { creator })
     }
 
-    /// The replica of this node that has created a container or network with these labels.
+    /// Returns the replica that created a container or network with these labels, if it is one of this node's.
     fn creator(&self, labels: &Value) -> Option<ReplicaId> {
         if labels[HOLDER].is_string() {
             return None;
@@ -105,19 +108,19 @@ impl Names {
         (labels[OWNER] == self.owner.as_str()).then_some(ReplicaId { workload, epoch })
     }
 
-    /// Whether a container of this node is a template, or a copy that may still lack some of its networks.
+    /// Returns whether one of this node's containers is a template, or a copy that may still be missing some networks.
     pub(super) fn is_draft(&self, name: &str, labels: &Value) -> bool {
         let Some(creator) = self.creator(labels) else { return false };
         name.trim_start_matches('/').starts_with(&format!("{}{DRAFT}", self.replica(&creator)))
     }
 }
 
-/// The label of what a replica of this epoch creates to outlast it.
+/// Returns the label for a persistent object that a replica with this epoch creates.
 pub(super) fn lasting_label(epoch: Epoch, gate: &Gate) -> (String, String) {
     (LASTING.to_owned(), format!("{} {}", epoch.0, gate.cgroup_parent))
 }
 
-/// The cgroup parent in that label.
+/// Returns the cgroup parent from the label of a persistent object.
 pub(super) fn lasting_gate(labels: &Value) -> Option<&str> {
     let (epoch, cgroup_parent) = labels[LASTING].as_str()?.split_once(' ')?;
     (labels[EPOCH] == epoch).then_some(cgroup_parent)

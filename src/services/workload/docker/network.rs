@@ -1,10 +1,11 @@
-//! Sockets inside the network namespaces of a replica's containers: connections to their ports, and listeners for their
-//! links. Nothing is published, and no network, route or resolver of a container changes.
+//! Creates sockets inside the network namespaces of a replica's containers: connections to their ports, and listeners
+//! for their links. No ports are published, and the containers' networks, routes and resolvers are not changed.
 //!
-//! - `process`: the namespace of a container's process, also of one that is only starting
-//! - `listeners`: a listener for each link in each namespace
-//! - `hosts`: the names of links in a container that runs already; `pins`: those of services that overlap
-//! - `proxies`: has the project's own proxies resolve their names again
+//! - `process`: finds the namespace of a container's process, even while the container is starting
+//! - `listeners`: keeps one listener per link in each namespace
+//! - `hosts`: adds link names to a container that is already running
+//! - `pins`: pins the names of a service while its old and new containers overlap
+//! - `proxies`: makes the project's own proxies resolve names again
 
 mod hosts;
 mod listeners;
@@ -37,12 +38,12 @@ use tokio::task::spawn_blocking;
 
 use self::listeners::Listeners;
 
-/// How often a start is looked at. A runtime takes some tens of milliseconds from a new namespace to the program, and
-/// the kernel announces neither.
+/// The interval for polling a starting replica for new namespaces. A runtime starts the program a few tens of
+/// milliseconds after it creates the namespace, and the kernel sends no notification for either.
 const WATCH_INTERVAL: Duration = Duration::from_millis(2);
 
-/// For how long. A project's services may wait for each other's health. Containers that start later get their listeners
-/// a moment after their programs have begun.
+/// How long to keep polling. A project's services may wait for each other to become healthy. Containers that start
+/// after this get their listeners shortly after their programs start.
 const WATCH_MAX: Duration = Duration::from_mins(5);
 
 /// The sockets of one replica.
@@ -53,9 +54,9 @@ pub struct ContainerNetwork(Arc<Shared>);
 struct Shared {
     workload: Name,
     wanted: Mutex<Wanted>,
-    /// It is held while files are written, so connections never wait for it. It is locked before `wanted`.
+    /// Held while files are written, so connections must never wait for it. Lock it before `wanted`.
     listeners: Mutex<Listeners>,
-    /// Whether a call of [`Shared::apply`] is about to begin.
+    /// Whether a call to [`Shared::apply`] is already queued.
     is_queued: AtomicBool,
 }
 
@@ -63,9 +64,9 @@ struct Shared {
 struct Wanted {
     links: ReplicaLinks,
     running: Vec<Arc<Running>>,
-    /// The namespaces that were found during a start, before the engine has named their containers.
+    /// The namespaces that were discovered during startup, before the engine reported their containers.
     starting: Vec<Arc<NetworkNamespace>>,
-    /// Grows when a start begins or ends, which ends the watch of any earlier one.
+    /// Incremented when a start begins or ends, which stops the polling thread of any earlier start.
     watch: u64,
     is_closed: bool,
 }
@@ -88,7 +89,7 @@ impl ContainerNetwork {
         Self(Arc::new(Shared { workload, wanted, listeners, is_queued }))
     }
 
-    /// Changes what is wanted, and then opens and closes the listeners accordingly, on a thread that may block.
+    /// Updates the desired state, and then opens and closes listeners to match it on a blocking thread.
     fn change(&self, change: impl FnOnce(&mut Wanted)) {
         let mut wanted = lock(&self.0.wanted);
         if wanted.is_closed {
@@ -148,7 +149,7 @@ impl ReplicaNetwork for ContainerNetwork {
         self.connect_among(service, port, false, &|_, _| true)
     }
 
-    /// Connects to the first of those containers that accepts.
+    /// Connects to the first of the selected containers that accepts the connection.
     fn connect_among(
         &self,
         service: &str,
@@ -211,10 +212,10 @@ impl Running {
         }
     }
 
-    /// Makes the names of the links known in the container.
+    /// Makes the link names resolvable in the container.
     fn name_links(&self, links: &ReplicaLinks) -> Result<(), String> {
         let named = match &self.namespace {
-            // It has exited since the engine was asked.
+            // The container has exited since it was inspected.
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
             Err(error) => Err(error.to_string()),
             Ok(namespace) if namespace.is_own() => {
@@ -227,11 +228,11 @@ impl Running {
 }
 
 impl Shared {
-    /// Pins the names, and then has the proxies reload. One container's failure keeps no other from its turn.
+    /// Pins the names, and then reloads the proxies. A failure in one container does not skip the others.
     fn announce(&self, announcement: &Announcement) -> Result<BTreeSet<String>, String> {
         let Announcement { content, running, reloaded } = announcement;
         let mut outcome = Ok(());
-        // The names of links go into the same files.
+        // Take the lock, because link names are written to the same files.
         let writing = lock(&self.listeners);
         let pinned: Vec<&Container> =
             running.iter().filter(|container| content.pinned.contains(&container.id)).collect();
@@ -249,13 +250,13 @@ impl Shared {
         outcome.map(|()| without_proxy)
     }
 
-    /// Opens and closes listeners until they are as wanted. What fails is tried again by the next call.
+    /// Opens and closes listeners to match the desired state. The next call retries anything that fails.
     fn apply(&self) {
         let mut listeners = lock(&self.listeners);
         self.is_queued.store(false, Ordering::Release);
         let Wanted { links, running, starting, .. } = lock(&self.wanted).clone();
         let entered = running.iter().filter_map(|container| container.namespace.as_ref().ok());
-        // A listener in the host's namespace would open the link to every program of the host.
+        // A listener in the host's namespace would expose the link to every program on the host.
         let namespaces = entered.chain(&starting).filter(|namespace| !namespace.is_own());
         let mut failures = listeners.set(namespaces.map(|namespace| &**namespace), &links);
         if !links.ports.is_empty() {
@@ -267,7 +268,8 @@ impl Shared {
     }
 }
 
-/// Listens in each namespace that appears below a cgroup, so that a program's first connection finds its link.
+/// Opens listeners in each namespace that appears under a cgroup, so that a program's first connection to a link
+/// succeeds.
 fn watch(shared: &Weak<Shared>, number: u64, cgroup: &Path) {
     let began = Instant::now();
     let mut entered = BTreeSet::new();

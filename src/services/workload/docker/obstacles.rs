@@ -1,10 +1,12 @@
-//! What keeps a container or a project from becoming a workload, and what would be different in its replicas (AV-4).
-//! A finding names paths, ports and keys. It never quotes the value of a variable, a label or a command.
+//! Finds obstacles, which prevent a container or project from becoming a workload, and warns about settings that would
+//! differ in its replicas (AV-4). A finding may name paths, ports and keys, but never quotes the value of a variable, a
+//! label or a command.
 //!
-//! - `container`: the findings about a container, from what the engine says
-//! - `service`: the findings about a Compose service; `keys`: those about the rest of a project
-//! - `lines`: where a key stands in a project's files
-//! - `stored`: the same rules for a stored definition, and its privileges
+//! - `container`: checks a container, based on what the engine reports
+//! - `service`: checks a Compose service
+//! - `keys`: checks the rest of a Compose project
+//! - `lines`: finds the line of a key in a project's files
+//! - `stored`: applies the same rules to a stored definition, and lists its privileges
 
 pub(super) mod container;
 pub(super) mod keys;
@@ -40,22 +42,22 @@ pub(super) const STOP_TIMEOUT: &str = "AVAILABILITY_STOP_TIMEOUT";
 pub(super) const UNHEALTHY: &str = "AVAILABILITY_UNHEALTHY";
 pub(super) const COMPOSE_WARNING: &str = "COMPOSE_WARNING";
 
-/// The most findings of either kind. Whoever has mended so many sees the rest in the next check.
+/// The limit on obstacles, and separately on warnings. After fixing those, the user sees the rest in the next check.
 const FINDINGS_MAX: usize = 100;
 
-/// The longest message or hint. Both hold names that others have chosen.
+/// The length limit for a message or a hint, both of which contain untrusted names.
 const SENTENCE_CHARS_MAX: usize = 600;
 
 /// The engine's default stop timeout, which some clients write into every container.
 pub(super) const STOP_SECONDS_DEFAULT: u64 = 10;
 
-/// Collects the findings in a description.
+/// Adds findings to a description.
 pub(super) trait Findings {
     fn refuse(&mut self, code: &str, message: impl AsRef<str>, hint: impl AsRef<str>);
 
     fn warn(&mut self, code: &str, message: impl AsRef<str>, hint: impl AsRef<str>);
 
-    /// Notes that a container or a service has this long to stop.
+    /// Records the stop timeout of a container or a service.
     fn stops_within(&mut self, subject: &str, seconds: u64);
 
     /// Stores the definition, unless there is an obstacle.

@@ -1,8 +1,8 @@
-//! A container that runs one command with the settings of a service, as `docker compose run --rm --no-deps` makes it.
+//! Runs a single command in a new container with a service's settings, like `docker compose run --rm --no-deps`.
 //!
-//! A *template* is created as a replica's container would be, and is never started. The one-off is a copy of it without
-//! what belongs to a server: ports, names on the networks, and a health check. The Compose tool cannot make that copy,
-//! since it always adds an alias, and never ends a container's input.
+//! A *template* is created in the same way as a replica's container, but is never started. The one-off is a copy of the
+//! template without the parts that only a server needs: ports, network names and the health check. The Compose tool
+//! cannot create that copy, because it always adds a network alias and never closes the container's input.
 
 use std::{sync::Arc, time::Duration};
 
@@ -29,25 +29,26 @@ use super::{
 };
 use crate::workload::message::EPOCH_VARIABLE;
 
-/// The settings by which a service shares a namespace with another, as Compose and as the engine name them.
+/// The settings that share a namespace with another service, as pairs of Compose name and engine name.
 const SHARED: [(&str, &str); 3] = [("network_mode", "NetworkMode"), ("ipc", "IpcMode"), ("pid", "PidMode")];
 
-/// How long the engine may take to notice that a process has exited, and how often it is asked.
+/// How long the engine may take to notice that a process has exited, and how often it is polled.
 const EXIT_NOTICED_MAX: Duration = Duration::from_secs(30);
 const ASK_AGAIN: Duration = Duration::from_millis(50);
 
-/// What ties a service to the other services, in terms of the containers that run.
+/// A service's references to other services, resolved to the running containers.
 #[derive(Debug, Default, PartialEq)]
 struct Ties {
-    /// Keys of `HostConfig`.
+    /// Settings to merge into `HostConfig`.
     host: Object,
-    /// The keys of its networks in the project's files.
+    /// The Compose keys of the service's networks.
     networks: Vec<String>,
-    /// `CONTAINER:ALIAS`.
+    /// Links in the form `CONTAINER:ALIAS`.
     links: Vec<String>,
 }
 
-/// Creates and starts the container, and returns its id. The caller removes what has the labels of `setup`.
+/// Creates and starts the container, and returns its ID. The caller must remove everything that has the labels of
+/// `setup`.
 pub(super) async fn start(
     client: &Client,
     tool: &Tool,
@@ -89,7 +90,7 @@ pub(super) async fn start(
     Ok((id, started))
 }
 
-/// Leaves one container of one service in a project, which needs no other service and no network.
+/// Reduces a project to one container of one service, with no dependencies on other services or networks.
 fn isolate(project: &mut Project, name: &str, neighbors: &[Container]) -> Result<Ties, String> {
     let names: Vec<String> = project.services.keys().cloned().collect();
     let name = match &names[..] {
@@ -138,8 +139,9 @@ fn isolate(project: &mut Project, name: &str, neighbors: &[Container]) -> Result
     Ok(ties)
 }
 
-/// The engine's names for these networks of a project. The running containers may be an original's or clones, so only
-/// they can say which networks they have. One that a new revision adds has nobody to reach, and is left out.
+/// Resolves a project's network keys to engine names. The running containers may be originals or clones, so they are
+/// checked for the networks that they actually use. A network that a new revision adds has no peers yet, and is
+/// omitted.
 async fn running_networks(
     client: &Client,
     project: &Project,
@@ -166,17 +168,17 @@ async fn running_networks(
     Ok(found)
 }
 
-/// The networks of a container that has more than one, that of its mode first.
+/// Returns a container's networks if it has more than one, starting with its `NetworkMode`.
 fn further_networks(template: &Value) -> Vec<String> {
     let all = template::networks(template);
     if all.len() > 1 { all } else { Vec::new() }
 }
 
-/// The body of `POST /containers/create`. API 1.41 takes only the first network there.
+/// Builds the body of `POST /containers/create`. It includes only the first network, because API 1.41 accepts no more.
 fn request(template: &Value, ties: &Ties, network: Option<&str>, wanted: &OneOffContainer) -> Value {
     let (mut config, mut host) = template::settings(template);
     let CommandRequest { words, has_input, terminal, .. } = &wanted.request;
-    // The engine's DNS would answer for a host name too.
+    // Remove the hostname too, because the engine's DNS would resolve it.
     for key in ["ExposedPorts", "Hostname", "MacAddress"] {
         config.remove(key);
     }
@@ -194,13 +196,13 @@ fn request(template: &Value, ties: &Ties, network: Option<&str>, wanted: &OneOff
     for key in ["PortBindings", "PublishAllPorts"] {
         host.remove(key);
     }
-    // With `Z` the files would get this container's own label, and the replica could no longer open them.
+    // `Z` would relabel the files for this container only, and the replica could no longer open them.
     for bind in host.get_mut("Binds").and_then(Value::as_array_mut).into_iter().flatten() {
         if let Some((paths, options)) = text(bind).rsplit_once(':') {
             *bind = json!(format!("{paths}:{}", options.replace('Z', "z")));
         }
     }
-    // A dump of a database must not fill the engine's disk, or reach a log server.
+    // Disable logging, so that a database dump cannot fill the engine's disk or be sent to a log server.
     host.insert("LogConfig".to_owned(), json!({ "Type": "none" }));
     host.extend(ties.host.clone());
     if ties.host.contains_key("NetworkMode") {
@@ -215,7 +217,7 @@ fn request(template: &Value, ties: &Ties, network: Option<&str>, wanted: &OneOff
     config.into()
 }
 
-/// Attaches to a created container before its start, so that no output is lost.
+/// Attaches to a created container and then starts it, so that no output is lost.
 async fn run(client: &Client, id: &str, wanted: &CommandRequest) -> Result<StartedCommand, EngineError> {
     let path = format!("/containers/{}", escaped(id));
     let (found, process) = oneshot::channel::<Control>();
@@ -231,10 +233,10 @@ async fn run(client: &Client, id: &str, wanted: &CommandRequest) -> Result<Start
     let pid = client.get(&format!("{path}/json")).await?["State"]["Pid"].as_i64();
     let pid = pid.and_then(|pid| i32::try_from(pid).ok()).filter(|pid| *pid > 1).and_then(Pid::from_raw);
     let control = Control { client: client.clone(), id: id.to_owned(), pid };
-    // Nobody listens if the output has ended already.
+    // The receiver is gone if the output has already ended.
     let _ = found.send(control.clone());
     if let Some(size) = wanted.terminal {
-        // It may have exited.
+        // Ignore errors, because the container may have exited.
         let _ = control.resize(size).await;
     }
     Ok(StartedCommand { input, output, control: Arc::new(control) })
@@ -244,7 +246,7 @@ async fn run(client: &Client, id: &str, wanted: &CommandRequest) -> Result<Start
 struct Control {
     client: Client,
     id: String,
-    /// Nothing if it had exited before anybody looked.
+    /// `None` if the process exited before it was inspected.
     pid: Option<Pid>,
 }
 
@@ -267,7 +269,8 @@ impl Control {
         }
     }
 
-    /// It succeeds if the container has stopped, which the engine answers with an error.
+    /// Performs an action on the container. The error that the engine returns for a stopped container counts as
+    /// success.
     fn act(&self, action: String) -> CommandFuture<()> {
         let client = self.client.clone();
         let path = format!("/containers/{}", escaped(&self.id));

@@ -1,4 +1,4 @@
-//! Copies what containers write from the engine to their workload's output file, which outlasts them.
+//! Copies container logs from the engine to the workload's output file, which outlives the containers.
 
 use std::{
     collections::BTreeMap,
@@ -25,14 +25,15 @@ use crate::workload::{
     replicas::output_file,
 };
 
-/// The most lines that are fetched of what a container wrote while nobody listened. An original may have millions.
+/// The limit on backlog lines that were written while the node was not following the log. An original may have
+/// millions.
 const BACKLOG_LINES_MAX: &str = "10000";
 
-/// How soon the stream is opened again while the container may still run.
+/// The delay before the stream is reopened while the container may still be running.
 const OPEN_AGAIN: Duration = Duration::from_secs(1);
 
-/// How long, and up to how many bytes, lines are gathered for one write. The engine sends each line by itself, and a
-/// write with its position takes milliseconds.
+/// The time and size limits for batching lines into one write. The engine sends each line separately, and a write that
+/// also saves the position takes milliseconds.
 const GATHER: Duration = Duration::from_millis(10);
 const GATHERED_BYTES_MAX: usize = 256 << 10;
 
@@ -42,9 +43,9 @@ type Sink = Log<Box<dyn FnMut(&[u8], WallTime) -> io::Result<usize> + Send>>;
 pub(super) struct Outputs {
     client: Client,
     data: PathBuf,
-    /// The directory with the time of each container's last line that was copied.
+    /// The directory that stores the timestamp of the last copied line for each container.
     positions: PathBuf,
-    /// The containers of a workload write to one file, and only one of them may replace a full one.
+    /// One sink per workload, because its containers share a file and only one of them may rotate it.
     sinks: Arc<Mutex<BTreeMap<Name, Arc<Mutex<Sink>>>>>,
 }
 
@@ -57,7 +58,7 @@ impl Outputs {
         output_file(&self.data, workload)
     }
 
-    /// Completes when the container has stopped and everything is copied.
+    /// Copies a container's output. Completes when the container has stopped and everything is copied.
     pub(super) async fn record(&self, workload: &Name, container: &Container) {
         let path = self.file(workload);
         let new = || {
@@ -80,9 +81,9 @@ impl Outputs {
         }
     }
 
-    /// Forgets a container that was removed.
+    /// Deletes the saved position of a removed container.
     pub(super) fn forget(&self, container: &str) {
-        // It has no file if it wrote nothing.
+        // There is no file if the container wrote nothing.
         let _ = fs::remove_file(self.position(container));
     }
 
@@ -90,7 +91,7 @@ impl Outputs {
         self.positions.join(escaped(container))
     }
 
-    /// Copies until the engine ends the stream, and returns whether the container still runs then.
+    /// Copies output until the engine closes the stream, and returns whether the container is still running.
     async fn copy(
         &self,
         container: &Container,
@@ -109,7 +110,7 @@ impl Outputs {
                 break;
             }
             let gathered = timeout(GATHER, gather(&mut output, &mut messages)).await.unwrap_or(Ok(()));
-            // The lines of one millisecond are written at once.
+            // Lines from the same millisecond are written together.
             let mut parts: Vec<(WallTime, Vec<u8>)> = Vec::new();
             for message in messages {
                 let mut line = Vec::new();
@@ -129,7 +130,8 @@ impl Outputs {
                     lock(&sink).write_at(time, &text);
                 }
                 if let Some(time) = time.and_then(|time| time.format(&Rfc3339).ok()) {
-                    // Without it, the node's next worker copies some lines twice, so it must never be half written.
+                    // Write the position atomically. Without a valid position, the node's next worker would copy some
+                    // lines twice.
                     let unfinished = position.with_extension("new");
                     let _ = fs::write(&unfinished, time).and_then(|()| fs::rename(unfinished, position));
                 }
@@ -141,7 +143,7 @@ impl Outputs {
     }
 }
 
-/// Adds further messages. It may be dropped at any time.
+/// Appends more messages to a batch. This is cancel safe.
 async fn gather(output: &mut Stream, messages: &mut Vec<Message>) -> Result<(), EngineError> {
     let mut bytes = 0;
     while bytes < GATHERED_BYTES_MAX {
@@ -159,7 +161,7 @@ fn parse(time: &[u8]) -> Option<OffsetDateTime> {
     OffsetDateTime::parse(str::from_utf8(time).ok()?, &Rfc3339).ok()
 }
 
-/// Adds a message without its time, unless that is no later than `after`, and returns the time.
+/// Appends a message without its timestamp, unless the timestamp is at or before `after`. Returns the timestamp.
 fn add_line(
     text: &mut Vec<u8>,
     service: &str,
@@ -174,7 +176,7 @@ fn add_line(
             text.extend_from_slice(service.as_bytes());
             text.extend_from_slice(b" | ");
         }
-        // A line that is left open would run into the next one of another container.
+        // Always end the line, or it would run into the next line from another container.
         text.extend_from_slice(line.strip_suffix(b"\n").unwrap_or(line));
         text.push(b'\n');
     }

@@ -1,10 +1,11 @@
-//! What gives the containers of a project the life that they have under Compose.
+//! Gives a project's containers the same names, labels and life cycle that they would have under Compose.
 //!
-//! - `creation`: creates them with Compose's labels
-//! - `naming`: the names of the project and its containers; `networks`: the project's own networks
-//! - `exits`: why a container has exited
-//! - `notes`: what the host remembers of a project, and what its data does
-//! - `export`: a Compose file with which the project runs without Postroad
+//! - `creation`: creates the containers with Compose's labels
+//! - `naming`: chooses the names of the project and its containers
+//! - `networks`: manages the project's own networks
+//! - `exits`: determines why a container exited
+//! - `notes`: stores project state on the host and with the project's data
+//! - `export`: writes a Compose file that runs the project without Postroad
 
 pub(super) mod creation;
 pub(super) mod exits;

@@ -1,5 +1,6 @@
-//! Copies of a *template*, which is a container that never starts. The Compose tool knows best how a service becomes a
-//! container, but it chooses the name, some labels and some aliases itself. A copy through the API has ours.
+//! Copies a *template*, which is a container that is never started. The Compose tool is the authority on how a service
+//! becomes a container, but it chooses the name and some labels and aliases itself. Copying through the API lets the
+//! node set those.
 
 use postroad_actors::ports::engine::EngineError;
 use serde_json::{Value, json};
@@ -10,18 +11,18 @@ use super::{
     inspect::{items, text},
 };
 
-/// The `Config` and the `HostConfig` of a copy of an inspected template.
+/// Returns the `Config` and `HostConfig` for a copy of an inspected template.
 pub(super) fn settings(template: &Value) -> (Object, Object) {
     let object = |key: &str| template[key].as_object().cloned().unwrap_or_default();
     let mut config = object("Config");
     if items(member(&config, "Entrypoint")).is_empty() {
-        // Otherwise the image's entry point would return.
+        // Otherwise the copy would inherit the image's entrypoint.
         config.insert("Entrypoint".to_owned(), json!([""]));
     }
     (config, object("HostConfig"))
 }
 
-/// The networks of an inspected container, that of its mode first.
+/// Returns the networks of an inspected container, starting with its `NetworkMode`.
 pub(super) fn networks(template: &Value) -> Vec<String> {
     let mode = match text(&template["HostConfig"]["NetworkMode"]) {
         "default" => "bridge",
@@ -31,8 +32,8 @@ pub(super) fn networks(template: &Value) -> Vec<String> {
     [mode.to_owned()].into_iter().chain(others.cloned()).collect()
 }
 
-/// Creates a container, has it join further networks with these settings, and returns its id. API 1.41 takes only the
-/// first network in the body.
+/// Creates a container, connects it to the `further` networks, and returns its ID. API 1.41 accepts only one network in
+/// the create request.
 pub(super) async fn create(
     client: &Client,
     name: &str,

@@ -1,5 +1,5 @@
-//! Asks the kernel for the listeners of one port, by `sock_diag(7)`. A table in `/proc` takes milliseconds to read, since
-//! the kernel walks all its buckets of connections, and every health check would pay for that.
+//! Queries the kernel for the listeners on one port, using `sock_diag(7)`. Reading a table in `/proc` takes
+//! milliseconds because the kernel walks all of its connection buckets, and every health check would pay that cost.
 
 use std::{
     fs::File,
@@ -16,7 +16,7 @@ const HEADER_BYTES: usize = 16;
 const QUESTION_BYTES: usize = 56;
 const SOCKET_BYTES: usize = 72;
 
-/// The kernel sends no larger part of an answer.
+/// The largest response datagram that the kernel sends.
 const PART_BYTES: usize = 32 << 10;
 
 const SOCK_DIAG_BY_FAMILY: u16 = 20;
@@ -25,7 +25,8 @@ const NLM_F_REQUEST_AND_DUMP: u16 = 0x301;
 const IPPROTO_TCP: u8 = 6;
 const TCPF_LISTEN: u32 = 1 << 10;
 
-/// The listeners on a port in this thread's network. It fails if the kernel lacks `tcp_diag`, or netlink is forbidden.
+/// Lists the listeners on a port in this thread's network namespace. Fails if the kernel does not have `tcp_diag`, or
+/// if netlink is forbidden.
 pub(super) fn listeners_on(port: u16) -> io::Result<Vec<Listener>> {
     let socket = socket_with(AddressFamily::NETLINK, SocketType::DGRAM, SocketFlags::CLOEXEC, Some(SOCK_DIAG))?;
     let mut socket = File::from(socket);
@@ -60,7 +61,8 @@ fn field<const N: usize>(bytes: &[u8], at: usize) -> Option<[u8; N]> {
     bytes.get(at..)?.first_chunk().copied()
 }
 
-/// Adds the listeners in one part of an answer, and returns whether it was the last. Nothing if the kernel reports an error.
+/// Parses the listeners in one response datagram, and returns whether it was the last. Returns `None` if the kernel
+/// reports an error.
 fn read_part(mut part: &[u8], listeners: &mut Vec<Listener>) -> Option<bool> {
     loop {
         let length = u32::from_ne_bytes(field(part, 0)?) as usize;
@@ -100,7 +102,7 @@ mod tests {
     #[test]
     fn the_kernel_names_the_listeners_that_its_tables_have() {
         let addresses = ["127.0.0.1:0", "[::1]:0", "[::ffff:127.0.0.1]:0"];
-        // A host may lack IPv6.
+        // The host may not have IPv6.
         for socket in addresses.into_iter().filter_map(|address| TcpListener::bind(address).ok()) {
             let port = socket.local_addr().unwrap().port();
             let mut in_tables = listeners_of(std::process::id());

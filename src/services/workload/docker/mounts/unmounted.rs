@@ -1,4 +1,5 @@
-//! Finds a bind mount whose file system is not mounted. A program would take the bare mount point for its data.
+//! Detects a bind mount source whose file system is not mounted. A program would mistake the empty mount point for its
+//! data.
 
 use std::{
     fs,
@@ -7,7 +8,7 @@ use std::{
 
 use postroad_cluster::workload::container::mount::MountKind;
 
-/// The mount point of `/etc/fstab` above a source, if nothing is mounted there.
+/// Returns the `/etc/fstab` mount point that contains `source`, if nothing is mounted there.
 pub(crate) fn point_of(source: &Path, kind: MountKind) -> Option<PathBuf> {
     let read = |path| fs::read(path).ok().map(|bytes| String::from_utf8_lossy(&bytes).into_owned());
     find(&read("/etc/fstab")?, &read("/proc/self/mounts")?, source, kind)
@@ -15,15 +16,15 @@ pub(crate) fn point_of(source: &Path, kind: MountKind) -> Option<PathBuf> {
 
 fn find(wanted: &str, mounted: &str, source: &Path, kind: MountKind) -> Option<PathBuf> {
     let is_mounted = |point: &Path| point.parent().is_none() || points(mounted).any(|other| other == point);
-    // The tables come first, since a look at a network share can hang.
+    // Check the tables first, because accessing a network share can hang.
     let absent = points(wanted).filter(|point| point.is_absolute() && !is_mounted(point));
     let mut absent = absent.filter_map(|point| point.canonicalize().ok()).filter(|point| !is_mounted(point));
     let point = absent.find(|point| source.canonicalize().unwrap_or_else(|_| source.to_owned()).starts_with(point))?;
-    // Data that is there belongs to the workload, whatever an outdated line says.
+    // If data is present, it belongs to the workload, even if an outdated fstab entry says otherwise.
     (kind == MountKind::Host || source.read_dir().is_ok_and(|mut entries| entries.next().is_none())).then_some(point)
 }
 
-/// The second column of a table in the format of fstab(5).
+/// Returns the mount points (the second column) of a table in fstab(5) format.
 fn points(table: &str) -> impl Iterator<Item = PathBuf> {
     let lines = table.lines().filter(|line| !line.trim_start().starts_with('#'));
     lines.filter_map(|line| Some(line.split_whitespace().nth(1)?.replace(r"\040", " ").into()))

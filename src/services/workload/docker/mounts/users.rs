@@ -1,5 +1,5 @@
-//! The containers and workloads that use a workload's data. A freeze reaches only the workload's own containers, and a
-//! move leaves the others behind. So no other may write to the data, while one that only reads it does no harm.
+//! Finds the containers and workloads that use a workload's data. A freeze only affects the workload's own containers,
+//! and a move leaves other containers behind. Other users may therefore read the data, but must not write to it.
 
 use std::path::Path;
 
@@ -13,26 +13,26 @@ use crate::workload::docker::{
     names::{HOLDER, Names, OWNER, WORKLOAD},
 };
 
-/// A container that runs, will be started by its engine, or belongs to a workload. A workload that mounts a volume is a
-/// user also while it has no container.
+/// A container that is running, will be restarted by the engine, or belongs to a workload. A workload that mounts a
+/// volume counts as a user even while it has no container.
 pub(crate) struct User {
-    /// The container's id, if there is a container.
+    /// The container's ID, if there is a container.
     pub(crate) id: Option<String>,
     pub(crate) name: String,
-    /// The workload for which this node has created it.
+    /// The workload that this node created the container for.
     pub(crate) workload: Option<String>,
     pub(crate) is_live: bool,
     mounts: Vec<Value>,
 }
 
-/// What a user can do to the data.
+/// The kind of access that a user has to the data.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Access {
     Reads,
     Writes,
 }
 
-/// Whether a listed container runs, or the engine will start it by itself.
+/// Returns whether a listed container is running, or will be started automatically by the engine.
 pub(super) async fn is_live(client: &Client, listed: &Value) -> bool {
     let path = format!("/containers/{}/json", escaped(text(&listed["Id"])));
     !["created", "dead", "exited"].contains(&text(&listed["State"]))
@@ -73,8 +73,8 @@ pub(crate) async fn users(client: &Client, names: &Names, claims: &VolumeClaims)
 }
 
 impl User {
-    /// What it can do if it mounts the data or a part of it, or can write to a directory above. A tool that mounts a
-    /// system directory, such as an exporter of metrics, does not count.
+    /// Returns this user's access if it mounts all or part of the data, or can write to a parent directory. A tool that
+    /// mounts a system directory, such as a metrics exporter, is ignored.
     pub(crate) fn access(&self, root: &DataRoot, directory: &Path, is_system: fn(&Path) -> bool) -> Option<Access> {
         let mut strongest: Option<Access> = None;
         for mount in &self.mounts {
@@ -95,7 +95,7 @@ impl User {
         strongest
     }
 
-    /// It continues a sentence that begins with the data's name.
+    /// Returns the error text for this user, phrased to follow the name of the data.
     pub(crate) fn refusal(&self, access: Access) -> String {
         let (who, step) = match &self.workload {
             Some(workload) => (format!("the workload {workload}"), "Give each its own data"),

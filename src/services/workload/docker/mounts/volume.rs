@@ -1,4 +1,4 @@
-//! Where an engine keeps a volume, and how a standby makes one.
+//! Determines where the engine stores a volume, and builds the request that creates a volume on a standby.
 
 use std::path::PathBuf;
 
@@ -10,11 +10,11 @@ use crate::workload::docker::{inspect::text, names::COMPOSE_PROJECT};
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Volume {
     Missing,
-    /// In this directory of the engine.
+    /// Stored in this engine-managed directory.
     Kept(PathBuf),
-    /// At a path that the operator has chosen.
+    /// Bound to a path that the operator chose.
     Bound(PathBuf),
-    /// On this, which the engine mounts only for a container.
+    /// On the described storage, which the engine mounts only while a container uses it.
     Elsewhere(String),
 }
 
@@ -35,7 +35,8 @@ impl Volume {
     }
 }
 
-/// The request for a standby's volume. Compose takes one for its own by its labels.
+/// Builds the request that creates a standby's volume. It includes the labels by which Compose recognizes its own
+/// volumes.
 pub(crate) fn creation(name: &str, program: &ProgramSpec) -> Value {
     let mounts = program.containers.iter().flat_map(|containers| &containers.mounts);
     let mut named =

@@ -1,4 +1,4 @@
-//! Adds the names of links to the `/etc/hosts` of a running container. One that is created gets them from its engine.
+//! Adds link names to the `/etc/hosts` of a running container. Newly created containers get the names from the engine.
 
 use std::{
     fs::{File, OpenOptions},
@@ -9,7 +9,7 @@ use std::{
 
 use postroad_cluster::workload::links;
 
-/// A container may write to its own file, which the node must not read without a bound.
+/// A container can write to its own hosts file, so the node limits how much it reads.
 const BYTES_MAX: u64 = 1 << 20;
 
 pub(super) fn read(path: &Path) -> Result<String, String> {
@@ -24,7 +24,7 @@ pub(super) fn read(path: &Path) -> Result<String, String> {
     Ok(String::from_utf8_lossy(&bytes).into_owned())
 }
 
-/// Appends the names that the file lacks. It is mounted into the container, so it cannot be replaced as a whole.
+/// Appends the missing names. The file is bind-mounted into the container, so it cannot be replaced by a rename.
 pub(super) fn add<'a>(path: &Path, names: impl Iterator<Item = &'a str>) -> Result<(), String> {
     let text = read(path)?;
     let mut lines = Vec::new();
@@ -46,7 +46,7 @@ pub(super) fn add<'a>(path: &Path, names: impl Iterator<Item = &'a str>) -> Resu
     result
 }
 
-/// The first IPv4 address of a name, which is the one that a resolver takes.
+/// Returns the first IPv4 address for a name, which is the address that a resolver uses.
 pub(super) fn address_of(hosts: &str, name: &str) -> Option<Ipv4Addr> {
     hosts.lines().find_map(|line| {
         let mut words = line.split('#').next()?.split_whitespace();

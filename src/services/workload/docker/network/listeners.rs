@@ -1,4 +1,4 @@
-//! The listeners of a replica's links, one for each link in each network namespace.
+//! Manages the listeners for a replica's links, one per link in each network namespace.
 
 use std::{
     collections::BTreeMap,
@@ -16,22 +16,22 @@ use postroad_runtime::locks::lock;
 use postroad_transport::network::TcpListener;
 use tokio::task::AbortHandle;
 
-/// Without free descriptors, accept fails again at once: the pause avoids a busy loop.
+/// The delay after a failed accept. It avoids a busy loop when the process is out of file descriptors.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(500);
 
-/// The link that gets a listener's connections, and the way into it.
+/// The link that receives a listener's connections, and the gateway to that link.
 type Way = Arc<Mutex<(Name, Arc<dyn LinkGateway>)>>;
 
-/// By namespace and address.
+/// The listeners, keyed by namespace and address.
 #[derive(Debug, Default)]
 pub(super) struct Listeners(BTreeMap<(u64, SocketAddrV4), Listener>);
 
-/// It is closed when it is dropped. The connections that it has accepted go on.
+/// A listener that closes when it is dropped. Connections that it accepted stay open.
 #[derive(Debug)]
 struct Listener {
     task: AbortHandle,
-    /// A listener outlasts a change of the other links, and of the link behind its alias, so that it refuses no
-    /// connection meanwhile.
+    /// Updated in place when other links change or the alias points to a new link, so that no connection is refused
+    /// meanwhile.
     way: Way,
 }
 
@@ -42,8 +42,8 @@ impl Drop for Listener {
 }
 
 impl Listeners {
-    /// Keeps or opens the listeners of these links in these namespaces, and closes all others. Returns why some could
-    /// not be opened.
+    /// Ensures that these links have listeners in these namespaces, and closes all other listeners. Returns an error
+    /// message for each listener that could not be opened.
     pub(super) fn set<'a>(
         &mut self,
         namespaces: impl Iterator<Item = &'a NetworkNamespace>,

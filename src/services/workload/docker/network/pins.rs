@@ -1,7 +1,8 @@
-//! Pins the names of a service that overlaps, in the `/etc/hosts` of a running container. The engine's DNS would answer
-//! with the old and the new containers, and cannot take a name from one without taking it off its network.
+//! Pins a service's names in the `/etc/hosts` of a running container while the service's old and new containers
+//! overlap. The engine's DNS would return both, and it cannot remove a name from a container without disconnecting the
+//! container.
 //!
-//! The engine writes that file anew at each start of the container.
+//! The engine regenerates the file each time that the container starts.
 
 use std::{fs::OpenOptions, io::Write as _, path::Path};
 
@@ -10,12 +11,12 @@ use postroad_cluster::workload::container::is_engine_name;
 
 use super::hosts;
 
-/// Ends each line that is a pin.
+/// The comment that marks each pinned line.
 const MARK: &str = "# pinned by Postroad during an update";
 
-/// Gives a container the names of those of `pinned` that share a network with it, in place of its earlier pins.
+/// Replaces a container's pins with the names of the `pinned` containers that share a network with it.
 pub(super) fn write(container: &Container, pinned: &[&Container]) -> Result<(), String> {
-    // A container in the network of another one has that one's file.
+    // A container that shares another container's network also shares its hosts file.
     if container.endpoints.is_empty() {
         return Ok(());
     }
@@ -26,7 +27,8 @@ pub(super) fn write(container: &Container, pinned: &[&Container]) -> Result<(), 
     if after == before {
         return Ok(());
     }
-    // The file is mounted, so it cannot be replaced. It is cut only afterwards, so that no lookup finds it empty.
+    // The file is bind-mounted, so it must be rewritten in place. Truncate it last, so that no lookup sees an empty
+    // file.
     let written = OpenOptions::new().write(true).open(path).and_then(|mut file| {
         file.write_all(after.as_bytes())?;
         file.set_len(after.len() as u64)
@@ -44,7 +46,7 @@ fn with_pins(text: &str, container: &Container, pinned: &[&Container]) -> String
             }
             let name = if other.wanted_name.is_empty() { &other.name } else { &other.wanted_name };
             let mut names: Vec<&str> = endpoint.aliases.iter().chain([name]).map(String::as_str).collect();
-            // A link or one of `extra_hosts` hides a service of the same name.
+            // A link or an `extra_hosts` entry takes precedence over a service with the same name.
             names.retain(|name| is_engine_name(name) && hosts::address_of(&own, name).is_none());
             for address in &endpoint.addresses {
                 if !names.is_empty() {

@@ -1,4 +1,4 @@
-//! Finds the network namespace of a container, its ports and its other processes by one of its processes.
+//! Uses `/proc` to find a container's network namespace, listening ports and processes, given one of its processes.
 
 use std::{
     collections::BTreeSet,
@@ -12,17 +12,17 @@ use rustix::fs::{Mode, OFlags, openat};
 
 use crate::workload::{cgroup, tcp_table::listeners_of};
 
-/// How many processes of a starting container are looked at. A runtime has up to three while it makes the namespaces.
+/// How many processes of a starting container are examined. A runtime has up to three while it creates the namespaces.
 const PROCESSES_MAX: usize = 4;
 
-/// The lowest port that the kernel gives a program which asks for any. Such a port differs from run to run.
+/// The start of the ephemeral port range. Such ports differ from run to run.
 const ANY_PORT_MIN: u16 = 32_768;
 
-/// The namespace of a process whose cgroup has `group` in its path. Without that check, a reused process id would lead
-/// connections to a stranger.
+/// Opens the network namespace of a process whose cgroup path contains `group`. Without that check, a reused PID could
+/// route connections to an unrelated process.
 pub(super) fn namespace(pid: u32, group: &str) -> io::Result<NetworkNamespace> {
     let entering = || {
-        // Files below an open directory belong to the same process, or cannot be opened.
+        // Files that are opened relative to this directory either belong to the same process or fail to open.
         let process = File::open(format!("/proc/{pid}"))?;
         let open = |file: &str| openat(&process, file, OFlags::RDONLY | OFlags::CLOEXEC, Mode::empty()).map(File::from);
         if !io::read_to_string(open("cgroup")?)?.contains(group) {
@@ -38,12 +38,12 @@ pub(super) fn namespace(pid: u32, group: &str) -> io::Result<NetworkNamespace> {
     })
 }
 
-/// The TCP ports with a listener in the network of a process, without those that the kernel has chosen.
+/// Returns the listening TCP ports in a process's network namespace, excluding ephemeral ports.
 pub(super) fn listening_ports(pid: u32) -> BTreeSet<u16> {
     listeners_of(pid).iter().map(|listener| listener.port).filter(|port| *port < ANY_PORT_MIN).collect()
 }
 
-/// The processes of the container with this id and this first process. It has none if that process is another's by now.
+/// Lists the processes of the container with this ID and first process. The list is empty if the PID has been reused.
 pub(super) fn in_container(first: u32, id: &str) -> Vec<u32> {
     let groups = fs::read_to_string(format!("/proc/{first}/cgroup")).unwrap_or_default();
     match cgroup::root().zip(cgroup::unified_path(&groups)) {
@@ -52,7 +52,8 @@ pub(super) fn in_container(first: u32, id: &str) -> Vec<u32> {
     }
 }
 
-/// The namespaces of the containers below a replica's cgroup that are not yet in `entered`, to which they are added.
+/// Returns the namespaces of the containers under a replica's cgroup that are not in `entered` yet, and adds them to
+/// it.
 pub(super) fn new_namespaces(cgroup: &Path, entered: &mut BTreeSet<PathBuf>) -> Vec<NetworkNamespace> {
     let mut found = Vec::new();
     for container in children(cgroup) {
@@ -60,7 +61,7 @@ pub(super) fn new_namespaces(cgroup: &Path, entered: &mut BTreeSet<PathBuf>) -> 
             continue;
         }
         let Some(name) = container.file_name().and_then(|name| name.to_str()) else { continue };
-        // Podman keeps the processes one level further down.
+        // Podman puts the processes in a nested cgroup.
         let groups = [container.clone()].into_iter().chain(children(&container));
         let pids = groups.flat_map(|group| processes(&group)).take(PROCESSES_MAX);
         let foreign = pids.filter_map(|pid| namespace(pid, name).ok()).find(|namespace| !namespace.is_own());
@@ -72,7 +73,7 @@ pub(super) fn new_namespaces(cgroup: &Path, entered: &mut BTreeSet<PathBuf>) -> 
     found
 }
 
-/// Cgroups come and go during a start, so one that cannot be read is empty.
+/// Lists the child cgroups. Cgroups come and go during a start, so an unreadable cgroup is treated as empty.
 fn children(cgroup: &Path) -> Vec<PathBuf> {
     let entries = fs::read_dir(cgroup).into_iter().flatten().flatten();
     entries.filter(|entry| entry.file_type().is_ok_and(|kind| kind.is_dir())).map(|entry| entry.path()).collect()

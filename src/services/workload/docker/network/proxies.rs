@@ -1,6 +1,6 @@
-//! Has the proxies in a container resolve their names again. nginx and HAProxy do that only when they read
-//! their configuration. On a signal, their master process reads it again and starts new workers, while the old workers
-//! finish their requests.
+//! Reloads the proxies in a container so that they resolve names again. nginx and HAProxy resolve names only when they
+//! read their configuration. On a signal, the master process rereads the configuration and starts new workers, while
+//! the old workers finish their requests.
 
 use std::{
     collections::BTreeSet,
@@ -15,21 +15,21 @@ use rustix::process::{Pid, Signal, kill_process};
 
 use super::process;
 
-/// A new worker counts when it is seen twice at this distance. nginx tells the old ones to leave 100 ms after the start
-/// of the new ones, and a worker of HAProxy may still refuse its configuration.
+/// A new worker counts only after it is seen in two polls this far apart. nginx tells the old workers to exit 100 ms
+/// after it starts the new ones, and a new HAProxy worker may still reject its configuration.
 const LOOK_INTERVAL: Duration = Duration::from_millis(200);
 
-/// How long a reload may take. A master that cannot use its configuration only logs that.
+/// The timeout for a reload. A master that cannot use its configuration only logs an error.
 const RELOAD_MAX: Duration = Duration::from_secs(10);
 
-/// Completes when each proxy in the container has new workers, and returns how many proxies there are.
+/// Reloads each proxy in the container and waits for its new workers. Returns the number of proxies.
 pub(super) fn reload(container: &Container) -> Result<usize, String> {
     let Some(first) = container.pid() else { return Ok(0) };
     let mut count = 0;
     let processes = || process::in_container(first, &container.id);
     for master in processes() {
         let Some(signal) = signal_for(master) else { continue };
-        // The workers of HAProxy have the command line of their master.
+        // Skip HAProxy's workers, which have the same command line as their master.
         if parent(master).and_then(signal_for).is_some() {
             continue;
         }
@@ -64,7 +64,8 @@ fn signal_for(pid: u32) -> Option<Signal> {
     reload_signal(&String::from_utf8_lossy(&fs::read(format!("/proc/{pid}/cmdline")).ok()?))
 }
 
-/// The signal on which a process with this command line reloads. It would end any other process.
+/// Returns the reload signal if this command line belongs to a known proxy. The signal would terminate any other
+/// process.
 fn reload_signal(command_line: &str) -> Option<Signal> {
     let mut words = command_line.split('\0');
     let program = words.next()?;

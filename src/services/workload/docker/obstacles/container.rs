@@ -1,4 +1,4 @@
-//! The findings about a container, from the engine's answers. Each names the flag of `docker run` to change.
+//! Checks an inspected container for obstacles and warnings. Each finding names the `docker run` flag to change.
 
 use postroad_actors::ports::original::Description;
 use postroad_cluster::printable::some;
@@ -15,7 +15,7 @@ use crate::workload::docker::{
     names::{OWNER, WORKLOAD},
 };
 
-/// Where programs write what they do not expect to keep, and where the engine puts its own files.
+/// Paths where programs write disposable files, or where the engine puts its own files.
 const SCRATCH: [&str; 12] = [
     "/dev",
     "/etc/mtab",
@@ -31,7 +31,7 @@ const SCRATCH: [&str; 12] = [
     "/var/tmp",
 ];
 
-/// The keys of `HostConfig` that can name another container, each with its flag.
+/// The `HostConfig` keys that can refer to another container, and the corresponding flags.
 pub(super) const MODES: [(&str, &str); 5] = [
     ("NetworkMode", "--network"),
     ("IpcMode", "--ipc"),
@@ -44,7 +44,7 @@ fn name(container: &Value) -> &str {
     text(&container["Name"]).trim_start_matches('/')
 }
 
-/// Refuses a container that a node has created.
+/// Rejects a container that a node created.
 pub(crate) fn managed(found: &mut Description, container: &Value) {
     let labels = &container["Config"]["Labels"];
     if is_set(&labels[OWNER]) {
@@ -53,7 +53,7 @@ pub(crate) fn managed(found: &mut Description, container: &Value) {
     }
 }
 
-/// Whether a keeper can take the container over as it is now. This applies to the containers of a project too.
+/// Checks that a keeper can take over the container in its current state. This also applies to a project's containers.
 pub(crate) fn state(found: &mut Description, container: &Value, is_podman: bool) {
     let name = name(container);
     let labels = &container["Config"]["Labels"];
@@ -91,7 +91,7 @@ pub(crate) fn state(found: &mut Description, container: &Value, is_podman: bool)
     }
 }
 
-/// Whether a single container could be made again (AV-3).
+/// Checks that a single container can be recreated from its settings (AV-3).
 pub(crate) fn settings(found: &mut Description, container: &Value) {
     let name = name(container);
     let host = &container["HostConfig"];
@@ -129,14 +129,14 @@ pub(crate) fn settings(found: &mut Description, container: &Value) {
         let message = format!("{name} has a fixed address in the network {network}, and clones on other hosts do not");
         found.warn(SETTING_DROPPED, message, format!("Let its neighbors reach it by the name {name}"));
     }
-    // A negative timeout has no end.
+    // A negative timeout means no timeout.
     if let Some(seconds) = container["Config"]["StopTimeout"].as_i64() {
         found.stops_within(name, seconds.try_into().unwrap_or(u64::MAX));
     }
 }
 
-/// Warns of the files that a container has written. `changes` is the engine's list, if it has given one in time, and
-/// `provided` are paths that every replica gets.
+/// Warns about files that a container has written. `changes` is the engine's diff, if it arrived in time, and
+/// `provided` lists the paths that every replica gets.
 pub(crate) fn written(found: &mut Description, container: &Value, changes: Option<&Value>, provided: &[&str]) {
     let name = name(container);
     let hint = format!("Make sure that it can do without them. This lists them: docker diff {name}");
@@ -149,7 +149,8 @@ pub(crate) fn written(found: &mut Description, container: &Value, changes: Optio
     let known: Vec<&str> = mounts.chain(memory).chain(SCRATCH).chain(provided.iter().copied()).collect();
     let is_within =
         |path: &str, top: &str| path.strip_prefix(top).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'));
-    // The list has the directories above each change too. In this order each of them stands right before its contents.
+    // The diff also lists the parent directories of each change. Sort it so that each directory directly precedes its
+    // contents.
     let mut paths: Vec<&str> = items(changes).iter().map(|change| text(&change["Path"])).collect();
     paths.stable_sort_by(|one, other| one.split('/').cmp(other.split('/')));
     let is_file = |at: usize| paths.get(at + 1).is_none_or(|next| !is_within(next, paths[at]));

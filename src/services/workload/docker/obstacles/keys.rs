@@ -1,5 +1,5 @@
-//! What becomes of the keys of a project outside its services. A key that is listed nowhere is refused, because Compose
-//! keeps gaining keys that run programs or read files on the host.
+//! Checks the keys of a Compose project outside its services. Unknown keys are rejected, because Compose keeps adding
+//! keys that run programs or read files on the host.
 
 use postroad_actors::ports::original::Description;
 use serde_json::Value;
@@ -10,7 +10,7 @@ use crate::workload::docker::{
     inspect::text,
 };
 
-/// The sections of a project, each with the keys that are followed, or that mean nothing to Compose either.
+/// The sections of a project, with the keys that Postroad supports or that Compose also ignores.
 const SECTIONS: [(&str, &str); 4] = [
     ("networks", "attachable driver driver_opts enable_ipv4 enable_ipv6 external internal ipam labels name"),
     ("volumes", "driver driver_opts external labels name"),
@@ -48,19 +48,20 @@ pub(crate) fn judge(found: &mut Description, model: &Value) {
     }
 }
 
-/// Whether `key` is one of `keys`, which spaces separate.
+/// Returns whether `key` is in the space-separated list `keys`.
 pub(crate) fn is_among(keys: &str, key: &str) -> bool {
     keys.split(' ').any(|known| known == key)
 }
 
-/// Whether a network in Compose's canonical form is a bridge of which a host can have several.
+/// Returns whether a network in Compose's canonical form is a plain bridge, of which a host can have multiple
+/// instances.
 pub(crate) fn is_plain(network: &Object) -> bool {
     network.iter().filter(|(_, value)| is_set(value)).all(|(key, value)| {
         is_among("attachable enable_ipv4 enable_ipv6 internal labels", key) || key == "driver" && *value == "bridge"
     })
 }
 
-/// The keys of an object that are set, and are neither among these nor extensions.
+/// Returns the keys of an object that are set, and are neither in `known` nor `x-` extensions.
 pub(super) fn others<'a>(object: &'a Value, known: &'a str) -> impl Iterator<Item = &'a str> {
     let set = members(object).filter(|(_, value)| is_set(value)).map(|(key, _)| key.as_str());
     set.filter(move |key| !is_among(known, key) && !key.starts_with("x-"))

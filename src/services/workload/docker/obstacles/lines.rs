@@ -1,26 +1,27 @@
-//! Where a key of a service stands in a project's files. This only points a person to a line: what the files mean is
-//! for the Compose tool alone to say.
+//! Finds the line of a service's key in a project's files. The result is only a pointer for the user, because only the
+//! Compose tool interprets the files.
 
 use std::path::PathBuf;
 
 use postroad_host::input::read_text;
 
-/// No Compose file that people maintain comes near this.
+/// No manually maintained Compose file comes close to this size.
 const FILE_BYTES_MAX: u64 = 4 << 20;
 
-/// The names and texts of a project's files, in the order in which they override each other.
+/// The names and contents of a project's files, in override order.
 #[derive(Default)]
 pub(crate) struct Lines(pub(crate) Vec<(String, String)>);
 
 impl Lines {
-    /// The Compose tool reports a file that cannot be read. A pipe is left to it, since it can be read only once.
+    /// Reads the files. Unreadable files are skipped, because the Compose tool reports them. Pipes are also left to the
+    /// tool, because they can be read only once.
     pub(crate) fn read(files: &[PathBuf]) -> Self {
         let read = |path: &PathBuf| Some((path.display().to_string(), read_text(path, FILE_BYTES_MAX).ok()?));
         Self(files.iter().filter(|path| path.is_file()).filter_map(read).collect())
     }
 
-    /// Such as `services.web.volumes (compose.yaml:7)`. A key that comes from an anchor gets the line of its service,
-    /// and a service from an included file gets none.
+    /// Returns a location such as `services.web.volumes (compose.yaml:7)`. A key that comes from a YAML anchor gets the
+    /// line of its service, and a service from an included file gets no line.
     pub(crate) fn place(&self, service: &str, key: &str) -> String {
         let find = |path: &[&str]| self.0.iter().rev().find_map(|(file, text)| Some((file, line(text, path)?)));
         match find(&["services", service, key]).or_else(|| find(&["services", service])) {
@@ -30,7 +31,7 @@ impl Lines {
     }
 }
 
-/// The number of the line with the last key of a path, where each key begins a line.
+/// Returns the line number of the last key in `path`, assuming that each key starts a line.
 fn line(text: &str, path: &[&str]) -> Option<usize> {
     let mut open: Vec<(usize, &str)> = Vec::new();
     for (number, line) in text.lines().enumerate() {

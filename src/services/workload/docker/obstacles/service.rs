@@ -1,4 +1,4 @@
-//! The findings about a service in Compose's canonical form. Each names the key to change.
+//! Checks a service in Compose's canonical form for obstacles and warnings. Each finding names the key to change.
 
 use std::time::Duration;
 
@@ -16,8 +16,8 @@ use crate::workload::docker::{
     inspect::{items, text},
 };
 
-/// The keys that a definition keeps. They only shape a container. Any key that is listed nowhere is refused, because
-/// Compose keeps gaining keys that run programs or read files on the host.
+/// The keys that are stored in a definition. They only configure the container. Keys that are not on any list are
+/// rejected, because Compose keeps adding keys that run programs or read files on the host.
 pub(crate) const KEPT: &str = "annotations blkio_config cap_add cap_drop cgroup command cpu_count cpu_percent \
     cpu_period cpu_quota cpu_rt_period cpu_rt_runtime cpu_shares cpus cpuset depends_on deploy device_cgroup_rules \
     devices dns dns_opt dns_search domainname entrypoint environment expose extra_hosts gpus group_add healthcheck \
@@ -26,11 +26,12 @@ pub(crate) const KEPT: &str = "annotations blkio_config cap_add cap_drop cgroup 
     shm_size stdin_open stop_grace_period stop_signal storage_opt sysctls tmpfs tty ulimits user userns_mode uts \
     volumes working_dir";
 
-/// The keys that Postroad takes care of, or that Compose has resolved, or that only concern Compose's own commands.
+/// The keys that Postroad handles itself, that Compose has already resolved, or that only affect Compose's own
+/// commands.
 const REPLACED: &str = "attach build configs container_name develop env_file extends image isolation label_file \
     profiles pull_policy pull_refresh_after restart secrets volumes_from";
 
-/// The keys of `deploy` that only Swarm follows, apart from the `order` of `update_config`.
+/// The `deploy` keys that only Swarm uses, except for `update_config.order`.
 const OF_SWARM: &str = "endpoint_mode labels mode placement rollback_config update_config";
 
 pub(crate) fn judge(found: &mut Description, lines: &Lines, name: &str, service: &Object) {
@@ -110,8 +111,8 @@ pub(crate) fn judge(found: &mut Description, lines: &Lines, name: &str, service:
     }
 }
 
-/// Whether a service's image is pulled each time, or never. A policy by age pulls each time, since no age is kept. Of a
-/// service that can be built, the image on the host counts.
+/// Returns `Some(true)` if a service's image is always pulled, and `Some(false)` if it is never pulled. A time-based
+/// policy always pulls, because pull times are not tracked. A service that can be built uses the image on the host.
 pub(crate) fn pulls(service: &Object) -> Option<bool> {
     match text(member(service, "pull_policy")) {
         "" | "missing" | "if_not_present" => None,
@@ -136,7 +137,8 @@ fn judge_volume(found: &mut Description, place: &str, volume: &Value) {
     }
 }
 
-/// The Compose tool reads a seccomp profile when it creates a container, and then has no project directory.
+/// Checks seccomp profile paths. The Compose tool reads a profile when it creates a container, and has no project
+/// directory at that point.
 fn judge_profile(found: &mut Description, place: &str, options: &Value) {
     let profiles =
         items(options).iter().filter_map(|option| text(option).strip_prefix("seccomp")?.strip_prefix([':', '=']));
@@ -154,7 +156,7 @@ fn names_container(value: &Value) -> bool {
     value.is_array() || text(value).starts_with("container:")
 }
 
-/// A duration as Go writes it, such as `1h2m3.5s` or `500ms`.
+/// Parses a duration in Go's syntax, such as `1h2m3.5s` or `500ms`.
 pub(crate) fn duration(text: &str) -> Option<Duration> {
     let is_digit = |letter: char| letter.is_ascii_digit() || letter == '.';
     let mut seconds = 0.0;
@@ -169,7 +171,7 @@ pub(crate) fn duration(text: &str) -> Option<Duration> {
     Duration::try_from_secs_f64(seconds).ok()
 }
 
-/// Its whole seconds, or 0 if it is no duration.
+/// Parses a duration into whole seconds, or returns 0 if it is invalid.
 pub(crate) fn seconds(text: &str) -> u64 {
     duration(text).unwrap_or_default().as_secs()
 }

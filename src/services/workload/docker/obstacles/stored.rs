@@ -1,5 +1,5 @@
-//! The rules for a stored definition. The host that has described an original may be compromised, so the command that
-//! stores a definition and every host that runs it judge it again.
+//! Validates a stored definition. The host that described an original may be compromised, so the definition is
+//! validated again by the command that stores it and by every host that runs it.
 
 use std::collections::BTreeSet;
 
@@ -23,7 +23,7 @@ use crate::workload::docker::{
     inspect::{items, text},
 };
 
-/// The keys of the engine's `Config` that a clone keeps. The request has them at its top, beside `HostConfig`.
+/// The `Config` keys that a clone keeps. They go at the top level of the create request, alongside `HostConfig`.
 pub(crate) const CONFIG_KEYS: [&str; 14] = [
     "Cmd",
     "Domainname",
@@ -41,13 +41,13 @@ pub(crate) const CONFIG_KEYS: [&str; 14] = [
     "WorkingDir",
 ];
 
-/// The keys of `HostConfig` that no clone has.
+/// The `HostConfig` keys that a clone must not have.
 const FORBIDDEN: &str = "AutoRemove Binds CgroupParent Links RestartPolicy VolumesFrom";
 
-/// The keys of `HostConfig` that a replica's request sets or removes.
+/// The `HostConfig` keys that the create request for a replica sets or removes.
 const REWRITTEN: &str = "CpuPeriod CpuQuota ExtraHosts Memory MemorySwap Mounts PidsLimit PortBindings PublishAllPorts";
 
-/// The settings that open a container to its host, as the engine and as Compose name them.
+/// The settings that give a container access to its host, as pairs of engine name and Compose name.
 const PRIVILEGES: [(&str, &str); 19] = [
     ("Privileged", "privileged"),
     ("CapAdd", "cap_add"),
@@ -70,7 +70,7 @@ const PRIVILEGES: [(&str, &str); 19] = [
     ("LogConfig", "logging"),
 ];
 
-/// The privileges of a definition, or else why no host runs it.
+/// Returns a definition's privileges, or the reason why no host will run it.
 pub(crate) fn judge(contents: &Contents) -> Result<Vec<String>, String> {
     let judged = match contents {
         Contents::Container(cloned) => container(cloned),
@@ -92,7 +92,7 @@ fn container(cloned: &Cloned) -> Result<Vec<String>, String> {
             && members(mount).all(|(key, _)| ["ReadOnly", "Target", "TmpfsOptions", "Type"].contains(&key.as_str()))
     };
     for (key, value) in &cloned.host {
-        // The engine reads a key in any case, and folds some other letters to ASCII.
+        // The engine matches keys case-insensitively, and folds some non-ASCII letters to ASCII.
         let is_disguised = !key.is_ascii() || watched.iter().any(|name| name.eq_ignore_ascii_case(key) && *name != key);
         if is_disguised
             || is_among(FORBIDDEN, key)
@@ -114,9 +114,9 @@ fn project(project: &Project) -> Result<Vec<String>, String> {
     for (name, service) in &project.services {
         let mut found = Description::default();
         service::judge(&mut found, &Lines::default(), name, service);
-        // Compose also reads shorter forms than its canonical one, which the rules would overlook.
+        // Compose also accepts short forms that differ from the canonical form, and the checks would miss those.
         let is_short = |key: &str, value: &Value| match key {
-            // The record of the workload has all other mounts.
+            // All other mounts belong in the workload's record.
             "volumes" => value.as_array().is_none_or(|all| all.iter().any(|volume| volume["type"] != "tmpfs")),
             "deploy" => !value.is_object(),
             _ => false,
@@ -143,7 +143,7 @@ fn reserves_devices(service: &Object) -> bool {
     is_set(&member(service, "deploy")["resources"]["reservations"]["devices"])
 }
 
-/// What the containers of a definition take from their host, besides mounts.
+/// Returns the host resources that a definition's containers use, other than mounts.
 pub(crate) fn host_uses(contents: &Contents) -> BTreeSet<HostUse> {
     let of = |settings: &Object, devices: &str, pids: &str| {
         let has = |key: &str| is_set(member(settings, key));

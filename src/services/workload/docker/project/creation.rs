@@ -1,8 +1,9 @@
-//! Creates the containers of some services of a project.
+//! Creates the containers for a subset of a project's services.
 //!
-//! The Compose tool must not hear the project's real name, or it would recreate the originals and the containers that
-//! run. So it creates a template for each service, under a name of ours, and the node copies that. Templates and
-//! unfinished copies are *drafts*. No inspection lists them, and each call begins by removing those of earlier calls.
+//! If the Compose tool were given the project's real name, it would recreate the originals and the running containers.
+//! It therefore creates a template for each service under an internal name, and the node copies the template. Templates
+//! and unfinished copies are called *drafts*. Inspections never list drafts, and each call starts by removing those of
+//! earlier calls.
 
 use std::collections::BTreeMap;
 
@@ -33,7 +34,7 @@ use crate::workload::docker::{
     template,
 };
 
-/// The creation of containers for one replica.
+/// The context for creating one replica's containers.
 pub(crate) struct Creation<'a> {
     pub(crate) client: &'a Client,
     pub(crate) tool: &'a Tool,
@@ -50,7 +51,7 @@ pub(super) fn project(setup: &Setup<'_>) -> Result<Project, EngineError> {
 }
 
 impl Creation<'_> {
-    /// Checks and provides what containers need that an earlier replica has created.
+    /// Checks and prepares everything that containers from an earlier replica need in order to start.
     pub(crate) async fn provide(&self) -> Result<(), EngineError> {
         let project = project(self.setup)?;
         for service in project.services.keys() {
@@ -79,7 +80,8 @@ impl Creation<'_> {
         let mut model = replica::model(&project, setup)?;
         let all = services::services(setup.plan)?;
         if setup.info.is_podman {
-            // Podman reports a container in other words than it takes, so a copy could lack a setting or its gate.
+            // Podman reports settings in a different form than it accepts them, so a copy could lose a setting or its
+            // gate.
             services::narrow(&mut model, &part, &all);
             return create::project(client, tool, &project, &model, &setup.name, setup).await.map(drop);
         }
@@ -104,7 +106,7 @@ impl Creation<'_> {
         Ok(())
     }
 
-    /// Creates the containers of a service from its template. Returns the service's name, and the id of one of them.
+    /// Creates a service's containers from its template. Returns the service's name and the ID of one container.
     async fn copy(
         &self,
         templates: &[Value],
@@ -134,7 +136,7 @@ impl Creation<'_> {
             let draft = format!("{}{DRAFT}-{name}-{number}", self.setup.name);
             id = template::create(self.client, &draft, &body, further).await?;
             create::check(&self.client.get(&format!("/containers/{}/json", escaped(&id))).await?, self.setup)?;
-            // With the digest, this name is free also beside a container of the service's last version.
+            // The digest keeps this name from colliding with a container of the service's previous version.
             let digest: String = service.settings.chars().take(4).collect();
             naming::rename(self.client, &id, &format!("{}-{name}-{number}-{digest}", self.setup.name)).await?;
         }
@@ -146,8 +148,8 @@ impl Creation<'_> {
     }
 }
 
-/// One container for each service of a part that names no container which is yet to be created. Any other template
-/// would name a template.
+/// Selects the services in `part` that do not reference a container that still has to be created, with one container
+/// each. The template of any other service would end up referencing a template.
 fn first_services(model: &Value, part: &Part) -> BTreeMap<String, usize> {
     let is_ready = |name: &&String| {
         let named = services::named_services(&model["services"][name.as_str()]);
@@ -155,13 +157,13 @@ fn first_services(model: &Value, part: &Part) -> BTreeMap<String, usize> {
     };
     let mut first: Vec<&String> = part.numbers.keys().filter(is_ready).collect();
     if first.is_empty() {
-        // The services name each other, which the Compose tool refuses.
+        // The services reference each other in a cycle, which the Compose tool will reject.
         first = part.numbers.keys().collect();
     }
     first.into_iter().map(|name| (name.clone(), 1)).collect_map()
 }
 
-/// A service's `depends_on`, as the label by which `docker compose` starts and stops it in order.
+/// Formats a service's `depends_on` as the label that `docker compose` uses to order starts and stops.
 fn needs_label(service: &Object) -> String {
     let entry =
         |(other, need): (&String, &Value)| format!("{other}:{}:{}", text(&need["condition"]), need["restart"] == true);
@@ -172,12 +174,12 @@ fn short_id(template: &Value) -> String {
     text(&template["Id"]).chars().take(SHORT_ID).collect()
 }
 
-/// The networks of a template with its settings in each, less the aliases that name the template itself.
+/// Returns a template's networks and endpoint settings, without the aliases that refer to the template itself.
 fn endpoints(template: &Value) -> Vec<(String, Value)> {
     let own_names = [text(&template["Name"]).trim_start_matches('/').to_owned(), short_id(template)];
     let mut all = Vec::new();
     for network in template::networks(template) {
-        // The container of a mode such as `container:ID` has no network of its own.
+        // A container with a network mode such as `container:ID` has no endpoint of its own.
         let Some(mut endpoint) = template["NetworkSettings"]["Networks"][&network].as_object().cloned() else {
             continue;
         };
@@ -191,10 +193,11 @@ fn endpoints(template: &Value) -> Vec<(String, Value)> {
     all
 }
 
-/// The body of `POST /containers/create` for a copy with further labels. `stored` are the settings of its service.
+/// Builds the body of `POST /containers/create` for a copy with extra labels. `stored` is the service's stored
+/// settings.
 fn request(template: &Value, stored: &Object, labels: &[(&str, String)], first: Option<&(String, Value)>) -> Value {
     let (mut config, mut host) = template::settings(template);
-    // The engine has added these itself, and refuses them in a request for a container with a shared namespace.
+    // The engine added these settings itself, and rejects them in a request for a container that shares a namespace.
     let shares_network = text(member(&host, "NetworkMode")).starts_with("container:");
     if shares_network {
         config.remove("ExposedPorts");
@@ -206,7 +209,7 @@ fn request(template: &Value, stored: &Object, labels: &[(&str, String)], first: 
     for (key, value) in labels {
         object_at(&mut config, "Labels").insert((*key).to_owned(), json!(value));
     }
-    // The template has the engine's own settings for logs, if there are any. By default Docker keeps every line.
+    // The template includes the engine's log settings, if there are any. By default, Docker never rotates logs.
     let log = member(&host, "LogConfig");
     if log["Type"] == "json-file" && !is_set(&log["Config"]) && !is_set(member(stored, "logging")) {
         let bounded = json!({ "Type": "json-file", "Config": { "max-size": "10m", "max-file": "3" } });

@@ -1,7 +1,8 @@
-//! Tells an exit of a container's own from `docker stop` and from a shutdown, by the engine's past events.
+//! Uses the engine's event history to determine whether a container exited on its own, was stopped with `docker stop`,
+//! or was stopped by a shutdown.
 //!
-//! An engine that shuts down stops its containers with the same events as `docker stop`. But it takes no connection by
-//! then, and the next engine has forgotten those events.
+//! An engine that shuts down emits the same events as `docker stop`. However, it no longer accepts connections by then,
+//! and it has forgotten those events after it restarts.
 
 use std::{path::Path, process::Stdio, time::Duration};
 
@@ -20,7 +21,7 @@ use crate::workload::docker::{
     inspect::text,
 };
 
-/// How long the engine may take to list past events, and systemd to say what it is doing. A restart waits for both.
+/// The timeout for listing past events, and for querying systemd's state. Restarting a container waits for both.
 const ANSWER_MAX: Duration = Duration::from_secs(3);
 
 const SIGKILL: i32 = 9;
@@ -31,18 +32,18 @@ fn read_time(value: &Value) -> Option<OffsetDateTime> {
 
 pub(crate) async fn cause(client: &Client, container: &Container, is_podman: bool) -> Result<ExitCause, EngineError> {
     let inspected = find(client, &format!("/containers/{}/json", escaped(&container.id))).await?;
-    // `docker rm --force` kills a container too, and asks for no stop of its service.
+    // `docker rm --force` also kills a container, but that is not a request to keep its service stopped.
     let Some(inspected) = inspected.filter(|inspected| inspected["State"]["Status"] != "removing") else {
         return Ok(ExitCause::Own);
     };
     let state = &inspected["State"];
     if state["StartedAt"] != container.run.as_str() {
-        // As by `docker restart`.
+        // The container was restarted manually, for example with `docker restart`.
         return Ok(ExitCause::Hand);
     }
     let now = OffsetDateTime::now_utc();
     if !is_podman {
-        // At each start, Docker stops the containers that it finds running, and then makes its default network anew.
+        // When Docker starts, it stops any running containers that it finds, and then recreates its default network.
         let bridge = find(client, "/networks/bridge").await?;
         let engine_started = bridge.and_then(|bridge| read_time(&bridge["Created"]));
         // A time in the future means that the clock was set back.
@@ -53,7 +54,7 @@ pub(crate) async fn cause(client: &Client, container: &Container, is_podman: boo
     let since = read_time(&state["StartedAt"]).unwrap_or(now).min(now);
     match was_stopped(client, container, since, now).await {
         Ok(true) => Ok(ExitCause::Hand),
-        // Podman may have no log of its events.
+        // Podman may not have an event log.
         Err(error) if error.is_transient() && !is_podman => Err(error),
         Ok(false) | Err(_) => Ok(if is_host_stopping().await { ExitCause::Shutdown } else { ExitCause::Own }),
     }
@@ -77,7 +78,8 @@ async fn was_stopped(
     Ok(false)
 }
 
-/// The event `stop` follows the exit, so it may be yet to come. Other signals than these only tell a program something.
+/// Returns whether an event shows a manual stop. `kill` events count too, because `stop` is emitted after the exit and
+/// may not have arrived yet. Signals other than the stop signal and SIGKILL are only notifications.
 fn is_stop(event: &Value, container: &Container) -> bool {
     let stop_signal = signal_number(container.stop_signal.as_deref().unwrap_or("TERM"));
     let sent = signal_number(text(&event["Actor"]["Attributes"]["signal"]));
@@ -88,13 +90,14 @@ fn is_stop(event: &Value, container: &Container) -> bool {
     }
 }
 
-/// Without the node's own units, systemd may signal the containers in a shutdown while the engine still answers.
+/// Returns whether the host is shutting down. Without the node's own units, systemd may signal the containers during a
+/// shutdown while the engine is still responding.
 async fn is_host_stopping() -> bool {
     if !Path::new("/run/systemd/system").exists() {
         return false;
     }
     let mut command = Command::new("systemctl");
-    // systemctl would report its own exit to the node's service manager.
+    // Unset `NOTIFY_SOCKET`, or systemctl would report its own exit to the node's service manager.
     command.arg("is-system-running").env_remove("NOTIFY_SOCKET").stdin(Stdio::null()).kill_on_drop(true);
     matches!(timeout(ANSWER_MAX, command.output()).await, Ok(Ok(output)) if output.stdout.starts_with(b"stopping"))
 }

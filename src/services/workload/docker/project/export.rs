@@ -1,4 +1,5 @@
-//! Writes an ordinary Compose project that has the images, the settings and the data of a workload, and needs no node.
+//! Exports a workload as an ordinary Compose project that uses the same images, settings and data, and runs without a
+//! node.
 
 use std::{
     collections::BTreeMap,
@@ -29,13 +30,14 @@ use crate::workload::{
     secret_files::provide_in_gate,
 };
 
-/// JSON is YAML too, and the Compose tool finds a file of this name by itself.
+/// The Compose tool finds a file with this name automatically. The content is JSON, which is valid YAML.
 const FILE: &str = "compose.yaml";
 
-/// The tag that the images get, since the node removes its own tags with the workload.
+/// The tag for exported images. They need their own, because the node removes its tags along with the workload.
 const TAG: &str = "exported";
 
-/// Writes the project into a directory, and returns the path of its file. `pinned` has the engine's image names.
+/// Writes the project to a directory, and returns the path of its Compose file. `pinned` holds the engine's image
+/// names.
 pub(crate) async fn export(
     client: &Client,
     plan: &ContainerPlan,
@@ -53,7 +55,7 @@ pub(crate) async fn export(
         images.insert(service.clone(), format!("{repository}:{TAG}"));
     }
 
-    // The ports are published as Compose would publish them, and no link leads anywhere without the node.
+    // Publish the ports as Compose would, and drop the links, which do not work without the node.
     let plan = ContainerPlan { has_original: true, hosts: Vec::new(), aliases: Vec::new(), ..plan.clone() };
     let files = directory.join("files");
     let gate = Gate { directory: files.display().to_string(), ..Gate::default() };
@@ -64,7 +66,7 @@ pub(crate) async fn export(
     if files.exists() {
         fs::remove_dir_all(&files).map_err(failed)?;
     }
-    // The file has passwords.
+    // The file contains passwords.
     DirBuilder::new().recursive(true).mode(0o700).create(directory).map_err(failed)?;
     provide_in_gate(&files, &plan.secrets).map_err(failed)?;
     create::fill_gate(&project, &setup)?;
@@ -76,7 +78,7 @@ pub(crate) async fn export(
     Ok(path.display().to_string())
 }
 
-/// The model of a replica, without its fence and with what Postroad has done in the engine's place.
+/// Builds a replica's model without the fencing, and restores the settings that Postroad handled instead of the engine.
 fn model(project: &Project, setup: &Setup<'_>) -> Result<Value, EngineError> {
     let mut model = replica::model(project, setup)?;
     model["name"] = json!(setup.name);

@@ -1,4 +1,4 @@
-//! The names of a project and of its containers, as Compose would choose them, and how a container gets its name.
+//! Chooses the names of a project and its containers as Compose would, and renames containers to match.
 
 use std::collections::BTreeMap;
 
@@ -21,20 +21,21 @@ use crate::workload::docker::{
 };
 
 pub(super) struct Naming {
-    /// The project in the labels of the containers.
+    /// The project name in the containers' labels.
     pub(super) project: String,
-    /// The project in their names. It differs if another project on this host has the name.
+    /// The project name in the containers' names. It differs from `project` if another project on this host has that
+    /// name.
     wanted_project: String,
     container_names: BTreeMap<String, String>,
 }
 
-/// The name of the original if this host knows of one, and else that of the workload.
+/// Returns the original's project name if this host knows it, and otherwise the workload's name.
 pub(super) fn wanted_project(plan: &ContainerPlan) -> String {
     let original = plan.original.as_ref().or(plan.data.original.as_ref());
     original.map_or_else(|| plan.workload.to_string(), |original| original.name.clone())
 }
 
-/// The `container_name` of each service that has one.
+/// Returns the `container_name` of each service that has one.
 pub(super) fn container_names(project: &Project) -> BTreeMap<String, String> {
     let guess = |(name, service): (&String, &Object)| Some((name.clone(), last_alias(service)?));
     let known = project.origin.container_names.clone();
@@ -43,7 +44,8 @@ pub(super) fn container_names(project: &Project) -> BTreeMap<String, String> {
     names
 }
 
-/// A definition of release 0.3.0 has a `container_name` only as the last alias in each network of its service.
+/// Recovers `container_name` from a release 0.3.0 definition, which stores it only as the last alias on each of the
+/// service's networks.
 fn last_alias(service: &Object) -> Option<String> {
     let mut last = members(member(service, "networks")).map(|(_, endpoint)| items(&endpoint["aliases"]).last());
     let first = last.next()??;
@@ -51,10 +53,11 @@ fn last_alias(service: &Object) -> Option<String> {
 }
 
 impl Naming {
-    /// `earlier` is the project of the replica's earlier containers, and `listed` are all containers of the engine.
+    /// Chooses the names. `earlier` is the project name of the replica's existing containers, and `listed` is all
+    /// containers in the engine.
     ///
-    /// Two projects of one name would share their networks, and each would take the other's containers for newcomers.
-    /// So a replica does not take the name of a project that runs, or that belongs to another workload.
+    /// Two projects with the same name would share networks, and each would treat the other's containers as intruders.
+    /// A replica therefore does not take the name of a project that is running or that belongs to another workload.
     pub(super) fn new(
         setup: &Setup<'_>,
         names: &Names,
@@ -82,13 +85,13 @@ impl Naming {
     }
 }
 
-/// What follows the name of an original that has made way for a clone.
+/// Returns the suffix for an original that gave up its name to a clone.
 fn suffix(workload: &Name) -> String {
     format!(".original-of-{workload}")
 }
 
 fn listed_name(container: &Value) -> &str {
-    // A container that others link to also has a name below each of theirs.
+    // A container that others link to is also listed under each of their names.
     let mut names = items(&container["Names"]).iter().map(|name| text(name).trim_start_matches('/'));
     names.find(|name| !name.contains('/')).unwrap_or_default()
 }
@@ -97,8 +100,8 @@ pub(super) async fn rename(client: &Client, id: &str, name: &str) -> Result<(), 
     client.post(&format!("/containers/{}/rename?name={}", escaped(id), escaped(name)), &Value::Null).await.map(drop)
 }
 
-/// Whether a listed container is a stopped part of the plan's original. A service that had finished before the
-/// adoption has a container which the original's record lacks.
+/// Returns whether a listed container is a stopped part of the plan's original. This includes the container of a
+/// service that finished before adoption, which is not in the original's record.
 fn makes_way(plan: &ContainerPlan, listed: &Value) -> bool {
     let Some(original) = &plan.original else { return false };
     let labels = &listed["Labels"];
@@ -109,7 +112,7 @@ fn makes_way(plan: &ContainerPlan, listed: &Value) -> bool {
     (is_recorded || had_finished) && listed["State"] != "running"
 }
 
-/// Gives a clone its wanted name.
+/// Renames a clone to its desired name.
 pub(crate) async fn take_name(client: &Client, plan: &ContainerPlan, container: &Container) -> Result<(), EngineError> {
     let wanted = &container.wanted_name;
     let listed = client.get("/containers/json?all=1").await?;
@@ -124,7 +127,7 @@ pub(crate) async fn take_name(client: &Client, plan: &ContainerPlan, container: 
     rename(client, &container.id, wanted).await
 }
 
-/// Gives the originals of a workload their names back. One whose name is taken keeps the other.
+/// Restores the names of a workload's originals. An original whose name is taken keeps its suffix.
 pub(crate) async fn restore(client: &Client, workload: &Name) -> Result<(), EngineError> {
     let listed = client.get("/containers/json?all=1").await?;
     let suffix = suffix(workload);

@@ -1,5 +1,5 @@
-//! The networks that a project has to itself. The node creates them, because the Compose tool would name them after
-//! its templates.
+//! Manages a project's private networks. The node creates them itself, because the Compose tool would name them after
+//! the templates.
 
 use std::{mem::take, net::Ipv4Addr};
 
@@ -21,7 +21,7 @@ use crate::workload::docker::{
     names::{COMPOSE_NETWORK, COMPOSE_PROJECT, Names, SETTINGS, lasting_label},
 };
 
-/// Creates the project's own networks that are lacking, and has its definition name them like any other.
+/// Creates any missing private networks, and updates the project to refer to them by name like any other network.
 pub(super) async fn create(
     client: &Client,
     project: &mut Project,
@@ -63,8 +63,9 @@ fn settings(network: &Object) -> String {
     json!(network).to_string()
 }
 
-/// Removes the project's networks whose settings have changed, or whose subnet another project has fixed. The engine
-/// keeps those in which a container runs, and a stopped container that has lost its network is replaced.
+/// Removes the project's networks whose settings changed, or whose subnet conflicts with another project's fixed
+/// subnet. The engine keeps networks that a running container uses. A stopped container that lost its network is
+/// replaced.
 pub(super) async fn remove_outdated(
     client: &Client,
     names: &Names,
@@ -96,7 +97,7 @@ pub(super) async fn remove_outdated(
     Ok(())
 }
 
-/// Whether two entries of `IPAM.Config` have IPv4 addresses in common.
+/// Returns whether two `IPAM.Config` entries have overlapping IPv4 subnets.
 fn overlap(one: &Value, other: &Value) -> bool {
     let read = |range: &Value| {
         let (address, bits) = text(&range["Subnet"]).split_once('/')?;

@@ -1,8 +1,9 @@
-//! What a host remembers of a project, and what the project's data does.
+//! Stores the state of a project: notes that stay on the host, and a record of finished services that stays with the
+//! data.
 //!
-//! The record of finished services is an extended attribute of each directory with data. Copies, moves and backups
-//! carry attributes, a new volume has none, and no program sees a file that it did not expect. Where the attribute
-//! cannot be written, as on NFS, a file of the node stands in for it.
+//! The record is an extended attribute on each data directory. Copies, moves and backups preserve attributes, a new
+//! volume has none, and programs do not see an unexpected file. If the attribute cannot be written, as on NFS, the node
+//! falls back to a file of its own.
 
 use std::{
     fs::{self, File},
@@ -19,14 +20,14 @@ use postroad_runtime::locks::lock;
 use rustix::fs::{XattrFlags, getxattr, removexattr, setxattr};
 use serde::{Serialize, de::DeserializeOwned};
 
-/// The most that Linux allows an extended attribute.
+/// Linux's size limit for an extended attribute.
 const ATTRIBUTE_BYTES_MAX: usize = 64 << 10;
 
-/// The files in a directory of the node. Every call blocks.
+/// The note files in one of the node's directories. All methods perform blocking I/O.
 #[derive(Clone)]
 pub(crate) struct NoteFiles {
     directory: PathBuf,
-    /// Held during a write, whose caller may have left before the next one begins.
+    /// Serializes writes, because a write can outlive its caller and overlap with the next.
     writing: Arc<Mutex<()>>,
 }
 
@@ -34,7 +35,7 @@ fn attribute(workload: &Name) -> String {
     format!("user.postroad.finished.{workload}")
 }
 
-/// A file that is missing or damaged says nothing.
+/// Reads a JSON file. A missing or corrupt file yields the default value.
 fn read<T: DeserializeOwned + Default>(path: &Path) -> T {
     fs::read(path).ok().and_then(|bytes| serde_json::from_slice(&bytes).ok()).unwrap_or_default()
 }
@@ -57,17 +58,17 @@ impl NoteFiles {
     }
 
     pub(crate) fn remove_notes(&self, workload: &Name) {
-        // The next clean-up finds a file that has stayed.
+        // If this fails, the next cleanup finds the file.
         let _ = fs::remove_file(self.notes_file(workload));
     }
 
-    /// The workloads that have notes. The names of all other files have a dot.
+    /// Lists the workloads that have notes. All other file names contain a dot, so they do not parse as names.
     pub(crate) fn workloads(&self) -> Vec<Name> {
         let entries = fs::read_dir(&self.directory).into_iter().flatten().flatten();
         entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok()).collect()
     }
 
-    /// The file that stands in for the attribute. It has another name once the directory was made anew.
+    /// Returns the path of the fallback file for the attribute. The path changes if the directory is recreated.
     fn stand_in(&self, workload: &Name, root: &DataRoot, directory: Option<&Path>) -> PathBuf {
         let about = directory.and_then(|directory| fs::metadata(directory).ok());
         let identity = format!("{root} {:?}", about.map(|about| about.ino()));
@@ -75,7 +76,7 @@ impl NoteFiles {
         self.directory.join(format!("{workload}.{}.finished", HEXLOWER.encode(&digest[..8])))
     }
 
-    /// `directory` is where this host has the root, if the node can reach it.
+    /// Reads the record of finished services. `directory` is the root's path on this host, if the node can access it.
     pub(crate) fn read_finished(&self, workload: &Name, root: &DataRoot, directory: Option<&Path>) -> Finished {
         let stand_in = self.stand_in(workload, root, directory);
         if stand_in.exists() {
@@ -99,11 +100,11 @@ impl NoteFiles {
         let value = serde_json::to_vec(finished)?;
         let Some(directory) = directory else { return self.write(&stand_in, finished) };
         if setxattr(directory, attribute(workload), &value, XattrFlags::empty()).is_err() {
-            // An earlier value must not move with the data.
+            // Remove any stale value, so that it does not move with the data.
             let _ = removexattr(directory, attribute(workload));
             return self.write(&stand_in, finished);
         }
-        // It exists only after an earlier failure.
+        // The fallback file exists only after an earlier failure.
         let _ = fs::remove_file(stand_in);
         File::open(directory)?.sync_all()
     }
