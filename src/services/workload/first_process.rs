@@ -1,15 +1,15 @@
-//! A replica's first process: started by the keeper, it goes where the replica is to run, and waits. It executes the
-//! replica's program when it is told; if the keeper stops before that, nothing starts.
+//! Starts a replica's first process. The keeper spawns it, and it enters the replica's containment and waits. It starts
+//! the replica's program only when the keeper tells it to, so nothing runs if the keeper exits before then.
 //!
-//! It is this program too. Its standard input is its connection to the keeper:
+//! The first process also runs the Postroad binary. Its standard input is its connection to the keeper:
 //!
-//! | it says | then the keeper says |
+//! | The first process sends | The keeper then sends |
 //! |---|---|
-//! | which process will execute the program | the [`ReplicaSpec`], once no other process stands between them |
-//! | that all is ready | go |
-//! | whether the program was executed | the node's requests, which `init` answers |
+//! | The PID of the namespace's first process | The [`ReplicaSpec`], once that process is the keeper's direct child |
+//! | That it is ready | The go-ahead |
+//! | Whether the program was executed | The node's requests, which `init` handles |
 //!
-//! Instead of the first two it may say an error, and stops.
+//! In place of either of the first two messages, it may send an error and exit.
 
 use std::{
     fs,
