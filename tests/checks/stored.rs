@@ -8,12 +8,14 @@ use std::{
 };
 
 use postroad_admin::console::actions::{ActionFiles, Role};
-use postroad_copier::{Site, files::Files};
+use postroad_copier::{Hold, Restore, Site, Source, files::Files};
 use postroad_host::system::{
     clock::BootClock,
     files::{SystemFiles, SystemThreads},
 };
 use postroad_services::workload::message::KeeperRecord;
+use postroad_test_support::skip::skip;
+use rustix::process::geteuid;
 use serde_json::Value;
 use tempfile::TempDir;
 
@@ -64,6 +66,37 @@ async fn the_records_of_the_copier_of_earlier_releases_are_read() {
         }
     }
     assert!(read >= 2);
+}
+
+#[tokio::test]
+async fn a_copy_that_an_earlier_release_held_is_restored() {
+    let mut restored = 0;
+    for (release, nodes) in releases() {
+        // Earlier copies came with the same release as backups.
+        if !release.join("backups.tar.gz").exists() {
+            continue;
+        }
+        let pages = tempfile::tempdir().unwrap();
+        let roots = vec![("/srv/pages".to_owned(), pages.path().to_owned())];
+        let directory = nodes.path().join("web-1/copies/wiki");
+        let files: Arc<dyn Files> = Arc::new(SystemFiles::new(Some(directory), roots).unwrap());
+        let mut site = Site::new(Arc::new(SystemThreads), Arc::new(BootClock::start().unwrap()));
+        let earlier = site.kept(&files).await.unwrap().earlier;
+        let held = earlier.iter().find(|copy| copy.hold == Some(Hold::Restore)).unwrap();
+        assert_eq!((held.files, held.bytes), (2, 19), "{held:?}");
+
+        let mut restore = Restore::begin(&mut site, &files).await.unwrap();
+        restore.fetch(&files, Source::Own { taken: held.taken }).await.unwrap();
+        // The files belong to root, and only root can restore their owner.
+        if !geteuid().is_root() {
+            return skip("writing the restored files needs root");
+        }
+        restore.write_elsewhere(&files).await.unwrap();
+        assert_eq!(fs::read_to_string(pages.path().join("home")).unwrap(), "Welcome\n");
+        assert_eq!(fs::read_to_string(pages.path().join("draft")).unwrap(), "Unfinished\n");
+        restored += 1;
+    }
+    assert!(restored >= 1);
 }
 
 /// By these files an upgraded node finds the replicas that still run.

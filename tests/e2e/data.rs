@@ -8,4 +8,5 @@ mod moves;
 mod restores;
 mod standby;
 mod status;
+mod stored;
 mod users;

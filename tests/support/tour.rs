@@ -52,7 +52,14 @@ pub struct Program {
 
 impl Program {
     pub fn own() -> Self {
-        Self { path: paths::program().into(), is_first: false, is_second: false, is_third: false, is_fourth: false, is_fifth: false }
+        Self {
+            path: paths::program().into(),
+            is_first: false,
+            is_second: false,
+            is_third: false,
+            is_fourth: false,
+            is_fifth: false,
+        }
     }
 
     pub fn at(path: PathBuf) -> Self {

@@ -67,7 +67,7 @@ fn commands_read_the_answers_of_every_earlier_release() {
         }
         releases += 1;
     }
-    assert!(releases >= 4 && too_old > 0, "{releases} releases, {too_old} features that they lack");
+    assert!(releases >= 5 && too_old > 0, "{releases} releases, {too_old} features that they lack");
 }
 
 /// Gives every object that is no map and no variant of an enum a field that this release does not know.
@@ -92,7 +92,7 @@ fn add_unknown_fields(value: &mut Value) {
 #[test]
 fn commands_pass_over_unknown_fields() {
     for Recorded { line, exit, mut exchanges, .. } in
-        ["ce361c7.jsonl", "28d9111.jsonl", "982b678.jsonl"].into_iter().flat_map(recorded)
+        ["ce361c7.jsonl", "28d9111.jsonl", "982b678.jsonl", "154e8255.jsonl"].into_iter().flat_map(recorded)
     {
         for exchange in &mut exchanges {
             add_unknown_fields(&mut exchange.answer["data"]);

@@ -14,12 +14,12 @@ use postroad_test_support::{
 const FRA: usize = 1;
 const PAR: usize = 2;
 
-/// A cluster of the previous release, in which par-1 has a copy of the data on fra-1.
-fn copied_by_previous_release() -> Option<DataHosts> {
+/// A cluster of an earlier release, in which par-1 has a copy of the data on fra-1.
+fn copied_by(release: Release) -> Option<DataHosts> {
     let at_boot = Some("mkdir -p srv; mount --bind srv /srv");
     let setup = Setup { product: Product::None, at_boot, ..Setup::default() };
     let mut bed = EngineBed::with(&vec![setup; 3])?;
-    bed.hosts.programs.fill(Release::PREVIOUS.program());
+    bed.hosts.programs.fill(release.program());
     bed.start_fleet();
     let fleet = DataHosts { bed };
     let program = fleet.program("app", "#!/bin/sh\nexec sleep 600\n");
@@ -33,7 +33,13 @@ fn copied_by_previous_release() -> Option<DataHosts> {
 
 #[test]
 fn an_upgraded_standby_takes_the_data_over_and_gives_it_back() {
-    let Some(mut fleet) = copied_by_previous_release() else { return };
+    for release in [Release::Fourth, Release::PREVIOUS] {
+        assert_data_moves_both_ways(release);
+    }
+}
+
+fn assert_data_moves_both_ways(release: Release) {
+    let Some(mut fleet) = copied_by(release) else { return };
     switch(&mut fleet.bed.hosts, PAR, Release::This);
     for (from, to, name) in [(FRA, PAR, "par-1"), (PAR, FRA, "fra-1")] {
         fs::write(fleet.data(from).join("note"), name).unwrap();
@@ -44,7 +50,13 @@ fn an_upgraded_standby_takes_the_data_over_and_gives_it_back() {
 
 #[test]
 fn a_copy_of_the_previous_release_goes_on_and_becomes_an_earlier_copy() {
-    let Some(mut fleet) = copied_by_previous_release() else { return };
+    for release in [Release::Fourth, Release::PREVIOUS] {
+        assert_copy_is_continued(release);
+    }
+}
+
+fn assert_copy_is_continued(release: Release) {
+    let Some(mut fleet) = copied_by(release) else { return };
     let large = fleet.data(PAR).join("large");
     let stamp = || fs::metadata(&large).map(|file| (file.ino(), file.ctime(), file.ctime_nsec())).unwrap();
     let stored = stamp();

@@ -72,6 +72,23 @@ pub(super) fn assert_whole(state: &ClusterState, release: Release) {
     if release.format >= 3 {
         assert_data_and_spares(state);
     }
+    if release.format >= 4 {
+        assert_backups_and_restores(state);
+    }
+}
+
+fn assert_backups_and_restores(state: &ClusterState) {
+    let backups = &state.workloads.backups;
+    let target = &backups.settings.as_ref().unwrap().target;
+    assert!(target.location.ends_with("/backups") && target.minute_of_day == 120, "{target:?}");
+    assert!(backups.cluster.last.is_some(), "{backups:?}");
+
+    let wiki = &state.workloads.workloads[&name("wiki")];
+    assert!(wiki.backups.password.is_some());
+    let backup = &wiki.backups.log.last.as_ref().unwrap().made;
+    let outcome = wiki.restores.outcome.as_ref().unwrap();
+    assert!(outcome.result.is_ok(), "{outcome:?}");
+    assert_eq!(outcome.restore.order.taken, backup.taken);
 }
 
 fn assert_data_and_spares(state: &ClusterState) {
