@@ -3,7 +3,10 @@
 
 use std::fs;
 
-use postroad_test_support::demo::{assert_all_gone, demo};
+use postroad_test_support::{
+    demo::{assert_all_gone, demo},
+    skip::skip,
+};
 use serde_json::Value;
 
 #[test]
@@ -45,8 +48,10 @@ fn two_relays_die_one_is_drained_and_nothing_is_lost() {
     assert_eq!(nodes.len(), 8);
     assert!(story.lines().count() > 8 && story.contains("nothing lost"), "{story}");
     assert!(story.lines().all(|line| line.chars().count() <= 100), "{story}");
-    // Where this host lets nobody run a workload, the story says so.
-    if !data["takeover"].is_null() {
+    if data["takeover"].is_null() {
+        let warning = story.lines().find(|line| line.contains("no workload is shown"));
+        skip(format!("the failover and the rollback did not run: {}", warning.expect(&story).trim()));
+    } else {
         let rollback = &data["rollback"];
         assert_eq!((&rollback["failed"], &rollback["restored"]), (&2.into(), &1.into()), "{data:#} {story}");
         assert!(rollback["answers"].as_u64() > Some(0), "{rollback}");

@@ -26,7 +26,10 @@ use postroad_cluster::workload::{
     record::Limits,
 };
 use postroad_core::time::MonotonicTime;
-use postroad_test_support::{paths, skip::skip};
+use postroad_test_support::{
+    paths,
+    skip::{self, skip},
+};
 use rustix::{
     process::{Pid, Signal, geteuid, kill_process},
     time::{ClockId, clock_gettime},
@@ -202,7 +205,7 @@ async fn kinds() -> Vec<ContainmentKind> {
                 kinds.push(kind);
             }
             // Groups are root's, unless a service manager gives some away.
-            Err(error) if kind == ContainmentKind::Cgroup && !geteuid().is_root() => eprintln!("{error}"),
+            Err(error) if kind == ContainmentKind::Cgroup && !geteuid().is_root() => skip::note(error),
             Err(error) => skip(error),
         }
     }
@@ -451,21 +454,37 @@ async fn a_hundred_replicas_leave_nothing_behind() {
     }
 }
 
-/// What a node says that it enforces, it does.
+/// The controllers for limits that cgroup v2 does not have on this host, usually because cgroup v1 has them.
+fn missing_controllers() -> Vec<&'static str> {
+    let available = cgroups().and_then(|root| fs::read_to_string(root.join("cgroup.controllers")).ok());
+    let available = available.unwrap_or_default();
+    let is_missing = |name: &&str| !available.split_whitespace().any(|controller| controller == *name);
+    ["cpu", "memory", "pids"].into_iter().filter(is_missing).collect()
+}
+
+/// A node enforces every limit for which the host has a controller, and reports no other limit.
 #[tokio::test]
 async fn limits_hold_where_there_are_controllers() {
     let host = Host::new();
     let wanted = Limits { memory_bytes: Some(64 << 20), cpu_percent: Some(50), tasks: Some(4) };
+    let missing = missing_controllers();
+    if !missing.is_empty() {
+        // Only a reboot can move a controller to cgroup v2, so CI cannot require them.
+        skip::note(format!("limits are not tested, because cgroup v2 has no controller for {}", missing.join(", ")));
+    }
     for kind in kinds().await {
         let script = "for i in 1 2 3 4 5 6; do sleep 600 & done; echo all; wait";
         let replica =
             host.replicas.start(&ReplicaSpec { limits: wanted, ..host.spec(kind, within(PATIENCE), script) }).await;
         let replica = replica.unwrap();
-        if replica.limits().tasks.is_some() {
-            wait_until("the shell cannot fork", || host.output().to_lowercase().contains("fork")).await;
+        if kind == ContainmentKind::Cgroup && missing.is_empty() {
             assert_eq!(replica.limits(), wanted);
+            wait_until("the shell cannot fork", || host.output().to_lowercase().contains("fork")).await;
+        } else if kind == ContainmentKind::Cgroup && !missing.contains(&"pids") {
+            assert_eq!(replica.limits().tasks, wanted.tasks);
+            wait_until("the shell cannot fork", || host.output().to_lowercase().contains("fork")).await;
         } else {
-            eprintln!("not limited: {kind}, or its controllers belong to cgroups of version 1");
+            assert_eq!(replica.limits().tasks, None, "{kind} reports a limit that it cannot enforce");
             wait_until("all run", || host.output().contains("all")).await;
         }
         replica.order(Order::Kill).unwrap();

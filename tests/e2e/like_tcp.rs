@@ -3,6 +3,7 @@
 mod calls;
 
 use std::{
+    collections::BTreeSet,
     fs,
     io::{ErrorKind, IoSliceMut, Read as _, Write as _},
     mem::MaybeUninit,
@@ -19,6 +20,7 @@ use postroad_test_support::{
     mysql_node::{CUSTOM, MysqlNode},
     namespace, ports, programs,
     servers::until,
+    skip::skip,
     workloads::cluster,
 };
 use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};
@@ -52,6 +54,10 @@ const PAUSE_MS: u64 = 6_000;
 const BUFFERED_BYTES: usize = 32 << 10;
 
 const SEEDS: u64 = 20;
+
+/// On a busy machine, a sender may close before a node has taken all its bytes, and that allows only a weak check. The
+/// scripts that this affects are played up to this many times.
+const ROUNDS_MAX: usize = 4;
 
 /// How long a sender waits for its bytes to leave its socket, while the reader takes none.
 const SEND_PATIENCE: Timespec = Timespec { tv_sec: 3, tv_nsec: 0 };
@@ -112,6 +118,11 @@ impl Script {
 
     fn length(&self) -> usize {
         self.writes.iter().map(|(_, bytes)| bytes).sum()
+    }
+
+    /// Whether the reader's socket is too small for the stream, so that a node must hold the rest after the close.
+    fn tests_delivery_after_close(&self) -> bool {
+        self.ending == Ending::ClosesAndIsAnswered && self.length() > BUFFERED_BYTES
     }
 
     fn send(&self, mut tcp: TcpStream) -> Seen {
@@ -296,25 +307,51 @@ fn compare_ways(compare: impl FnOnce([Way<'_>; 5], [Pid; 3]) -> Vec<String>) {
 
 #[test]
 fn both_ends_see_what_they_see_over_a_plain_connection() {
-    compare_ways(|ways, workers| play_scripts(&ways, workers));
+    compare_ways(|ways, workers| {
+        let mut results = Results::default();
+        let mut seeds: Vec<u64> = (0..SEEDS).collect();
+        for _ in 0..ROUNDS_MAX {
+            play_scripts(&seeds, &ways, workers, &mut results);
+            if !results.wrong.is_empty() || results.delivered_after_close.len() == ways.len() - 1 {
+                return results.wrong;
+            }
+            seeds.retain(|seed| Script::draw(*seed).tests_delivery_after_close());
+        }
+        let tested = results.delivered_after_close;
+        skip(format!("senders closed with unsent bytes, so delivery after a close was tested only over {tested:?}"));
+        results.wrong
+    });
 }
 
-fn play_scripts(ways: &[Way<'_>; 5], workers: [Pid; 3]) -> Vec<String> {
-    let scripts: Vec<_> = (0..SEEDS).map(Script::draw).collect();
+#[derive(Default)]
+struct Results {
+    wrong: Vec<String>,
+    /// The ways that had to deliver a long stream after its sender had closed.
+    delivered_after_close: BTreeSet<&'static str>,
+}
+
+fn play_scripts(seeds: &[u64], ways: &[Way<'_>; 5], workers: [Pid; 3], results: &mut Results) {
+    let scripts: Vec<_> = seeds.iter().copied().map(Script::draw).collect();
     let sockets: Vec<_> = scripts.iter().map(|_| ways.map(|(_, address, accept)| connect(address, accept))).collect();
     for worker in workers {
         shorten_keepalives(worker);
     }
-    let mut wrong = Vec::new();
     thread::scope(|scope| {
         let all = scripts.iter().zip(sockets);
         let playing: Vec<_> = all.map(|(script, all)| all.map(|pair| scope.spawn(|| script.play(pair)))).collect();
-        for (seed, (script, playing)) in scripts.iter().zip(playing).enumerate() {
-            let seen = playing.map(|playing| playing.join().unwrap());
-            for ((way, ..), there) in ways.iter().zip(seen).skip(1).filter(|(_, it)| !script.is_as_good(*it, seen[0])) {
-                wrong.push(format!("seed {seed}, {:?}, over {way}: {there:?}; plain: {:?}", script.ending, seen[0]));
+        for ((seed, script), playing) in seeds.iter().zip(&scripts).zip(playing) {
+            let [plain, others @ ..] = playing.map(|playing| playing.join().unwrap());
+            for ((way, ..), seen) in ways[1..].iter().zip(others) {
+                if !script.is_as_good(seen, plain) {
+                    results
+                        .wrong
+                        .push(format!("seed {seed}, {:?}, over {way}: {seen:?}; plain: {plain:?}", script.ending));
+                }
+                let [_, sender] = seen;
+                if script.tests_delivery_after_close() && sender != HAS_UNSENT_BYTES {
+                    results.delivered_after_close.insert(way);
+                }
             }
         }
     });
-    wrong
 }

@@ -11,5 +11,9 @@ pub fn run(command: &mut Command) -> String {
     let said = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
     // A filter that matches no test succeeds too.
     assert!(output.status.success() && said.contains("ok. 1 passed"), "{said}");
+    // Otherwise a test that was skipped in the other process would seem to have passed.
+    for (_, reason) in said.lines().filter_map(|line| line.split_once(&format!("skipped {test}: "))) {
+        super::skip::note(reason);
+    }
     said
 }
