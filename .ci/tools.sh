@@ -1,7 +1,7 @@
 # shellcheck shell=bash
-# What the gate needs of its machine.
+# Installs the tools that CI needs.
 
-# What the gate cannot do without, as "file-or-command package". Only what is missing is installed.
+# The required Debian packages, as "file-or-command package". Only the missing ones are installed.
 needed=(
     'cc gcc'
     '/usr/include/stdio.h libc6-dev'

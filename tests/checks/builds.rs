@@ -45,19 +45,50 @@ fn nothing_turns_planted_defects_on_in_a_release_build() {
     }
 }
 
+/// The top-level modules and tests of a test program.
+fn top_level_names(source: &str) -> Vec<&str> {
+    let mut names = Vec::new();
+    let mut previous = "";
+    for line in source.lines() {
+        if let Some(module) = line.strip_prefix("mod ") {
+            names.push(module.trim_end_matches(';'));
+        } else if previous == "#[test]" {
+            names.push(line.trim_start_matches("fn ").trim_end_matches("() {"));
+        }
+        previous = line;
+    }
+    names.sort_unstable();
+    names
+}
+
 #[test]
-fn the_gate_runs_the_tests_that_cargo_leaves_out() {
-    let gate = read(".ci/run");
-    // A run with a variable before it repeats only a part of its tests.
-    let runs: Vec<&str> = gate.lines().filter(|line| line.trim_start().starts_with("run_tests ")).collect();
-    let words: Vec<&str> = runs.iter().flat_map(|line| line.split(' ')).collect();
+fn every_test_that_cargo_leaves_out_is_in_one_area() {
+    let areas = read(".ci/areas");
+    let rows = areas.lines().filter(|line| !line.is_empty() && !line.starts_with('#'));
+    let rows: Vec<Vec<&str>> = rows.map(|line| line.split_whitespace().collect()).collect();
+    let script = read(".ci/release.sh");
+    let lists = script.lines().filter(|line| line.starts_with("areas=(") || line.starts_with("checks=("));
+    let parts: Vec<&str> = lists.flat_map(|line| line.split(['(', ' ', ')'])).collect();
+    for row in &rows {
+        assert!(parts.contains(&row[0]), ".ci/release.sh has no part {}", row[0]);
+    }
+
     let mut left_out = Vec::new();
-    for path in ["Cargo.toml", "simulations/Cargo.toml"] {
-        let manifest: DocumentMut = read(path).parse().unwrap();
+    for directory in [".", "simulations"] {
+        let manifest: DocumentMut = read(&format!("{directory}/Cargo.toml")).parse().unwrap();
         for target in manifest["test"].as_array_of_tables().unwrap() {
             let name = target["name"].as_str().unwrap();
-            assert!(words.windows(2).any(|pair| pair == ["--test", name]), ".ci/run does not run the tests {name}");
             left_out.push(name.to_owned());
+            // CI itself runs all of this program.
+            if name == "alone" {
+                continue;
+            }
+            assert!(script.contains(&format!("run_area_tests {name}")), ".ci/release.sh does not run {name}");
+            let source = read(&format!("{directory}/{}", target["path"].as_str().unwrap()));
+            let mut listed: Vec<&str> =
+                rows.iter().filter(|row| row[1] == name).flat_map(|row| &row[2..]).copied().collect();
+            listed.sort_unstable();
+            assert_eq!(listed, top_level_names(&source), "list each module of {name} once in .ci/areas");
         }
     }
     // The harness hides what a passing test prints with `eprintln!`.

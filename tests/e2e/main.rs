@@ -1,6 +1,8 @@
-//! The real program on real sockets, disks, databases and browsers. These tests mostly wait, so they share one program
-//! and run side by side: `.cargo/config.toml` has the harness start more of them than there are processors. A test that
-//! asserts a short duration, or keeps all processors busy, belongs in `tests/alone.rs`.
+//! Tests of the real binary with real sockets, disks, databases and browsers.
+//!
+//! These tests mostly wait, so they share one program, and the harness runs more of them at a time than there are CPU
+//! cores. A test that asserts a short duration or keeps all cores busy belongs in `tests/release_alone/`. Each module
+//! belongs to an area in `.ci/areas`.
 
 mod accidents;
 mod addresses;

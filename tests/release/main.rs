@@ -1,5 +1,6 @@
-//! This release beside the programs of earlier ones. `.ci/run release` builds those and runs these tests; the everyday gate
-//! does not. A test that needs the machine alone belongs in `tests/release_alone/`.
+//! The slow end-to-end tests, which need earlier releases, container engines, systemd or packages. `.ci/run release`
+//! provides those and runs the tests by area, as listed in `.ci/areas`. A test that needs an idle machine belongs in
+//! `tests/release_alone/`.
 
 mod adoption;
 mod balancer_crowd;

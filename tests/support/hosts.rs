@@ -174,14 +174,16 @@ impl Hosts {
     /// an answer too.
     #[track_caller]
     pub fn until(&self, host: usize, line: &str, wanted: impl Fn(&Value) -> bool) -> Value {
-        let deadline = Instant::now() + PATIENCE;
+        let started = Instant::now();
+        let deadline = started + PATIENCE;
         loop {
             let said = self.say(host, line);
             if !said.json["data"].is_null() && wanted(&said.json["data"]) {
                 return said.json["data"].clone();
             }
             assert!(Instant::now() < deadline, "{line} on {host}: {} {}\n{}", said.json, said.text, self.log(host));
-            std::thread::sleep(Duration::from_millis(100));
+            // Each try starts a process, so long waits would otherwise use much of the CPU time of the tests.
+            std::thread::sleep((started.elapsed() / 10).clamp(Duration::from_millis(100), Duration::from_millis(300)));
         }
     }
 

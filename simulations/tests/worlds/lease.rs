@@ -18,7 +18,7 @@ fn one_seed_is_one_world() {
     assert_eq!(run(plan), run(plan));
 }
 
-// The others take more worlds, so the gate looks for them with `simulations lease --defects`.
+// The others take more worlds, so the release tier looks for them with `simulations lease --defects`.
 #[test]
 fn defects_are_found() {
     for defect in

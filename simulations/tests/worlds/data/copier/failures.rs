@@ -6,8 +6,8 @@ use postroad_simulations::{data::SimData, owners::name, world::host};
 use super::{CHANGES, FILES, Mishap, Pair, Side};
 use crate::support::{cases, run};
 
-/// Lets a mishap strike one call of a copy, in another world a later one, and so on until the copy ends first. The gate
-/// tries only some of the calls.
+/// Injects a fault into one call of a copy, in another run into a later call, and so on until the copy finishes first.
+/// Without `POSTROAD_ALL_CASES`, it tries only some of the calls.
 fn strike_each_call(first_call: usize, mishap_at: impl Fn(u64) -> Mishap) {
     let mut call = cases(first_call, 1) as u64;
     loop {

@@ -112,7 +112,7 @@ async fn restore_with(strike: Strike, call: u64) -> bool {
     has_struck
 }
 
-/// The gate tries only some of the calls.
+/// Without `POSTROAD_ALL_CASES`, it tries only some of the calls.
 fn strike_each_call(strike: Strike, first_call: usize) {
     let mut call = cases(first_call, 1) as u64;
     while run(move || restore_with(strike, call)) {
