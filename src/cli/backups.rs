@@ -13,11 +13,18 @@ use postroad_api::{
     Failure, Output, endpoint,
     types::backups::{BackupRequest, BackupSet},
 };
-use postroad_client::plan::{backups, outcome::Outcome};
-use postroad_cluster::{id::Name, workload::backup::location};
+use postroad_client::plan::{
+    backups::{self, Scope},
+    outcome::Outcome,
+};
+use postroad_cluster::{
+    id::Name,
+    workload::{backup::location, limits::VERIFY_DAYS_MAX},
+};
 use postroad_host::output::{progress::ProgressOutput, shell::quoted_path};
+use serde_json::json;
 
-use super::{Context, workload::Interrupt};
+use super::{Context, confirm, workload::Interrupt};
 
 /// Back up every workload's data and the cluster each night, with restic
 #[derive(Debug, Args)]
@@ -39,18 +46,29 @@ enum Verb {
                             a key that do not work are refused, and change nothing. Run again, the command makes a \
                             missing repository anew.")]
     Set(Set),
-    /// List the last backup of the cluster and of each workload, or why it has failed
+    /// List the last backup of the cluster and of each workload, and when its repository was verified
     #[command(after_help = "Example: postroad backups list")]
     List,
     /// Make backups now, and wait until they have ended
     #[command(after_help = "Example: postroad backups run shop\n\n\
-                            The exit status is 1 if one of them has failed.")]
+                            The exit status is 1 if one of them has failed, or if its repository is damaged.")]
     Run {
         /// The workload, which the cluster's state accompanies [default: every workload with data or images of its own]
         workload: Option<Name>,
         /// Return once the cluster has accepted the request
         #[arg(long)]
         no_wait: bool,
+    },
+    /// Make a complete backup to a damaged repository, and delete the backups that are still damaged
+    #[command(after_help = "Example: postroad backups repair shop\n\n\
+                            No backup is deleted unless the new one is complete. Repairing corrupt pack files needs \
+                            restic 0.17 or later.")]
+    Repair {
+        /// The workload [default: the cluster's own state]
+        workload: Option<Name>,
+        /// Do not ask for confirmation
+        #[arg(long)]
+        yes: bool,
     },
     /// Turn backups off; those that exist stay where they are
     #[command(after_help = "Example: postroad backups disable")]
@@ -71,6 +89,10 @@ struct Set {
     /// When the nightly backups begin, in UTC [default: the present time of day, at first 02:00]
     #[arg(long, value_name = "HH:MM", value_parser = input::minute_of_day)]
     at: Option<u32>,
+    /// Spread the reading of all backed-up data over this many nightly checks. More days download less each night, and
+    /// 0 checks only the structure [default: the current value, at first 30]
+    #[arg(long, value_name = "DAYS", value_parser = clap::value_parser!(u32).range(..=i64::from(VERIFY_DAYS_MAX)))]
+    verify_days: Option<u32>,
     /// Return without waiting for the first backups
     #[arg(long)]
     no_wait: bool,
@@ -83,16 +105,14 @@ impl Command {
     /// When a file cannot be used, the node does not answer, or the cluster refuses.
     pub fn run(&self, context: &Context) -> Result<Output, Failure> {
         match &self.verb {
-            None | Some(Verb::List) => {
-                let (page, output) = context.call(endpoint::BACKUPS_PAGE.request())?;
-                Ok(Output { human: text::list(&page, context.style), ..output })
-            }
+            None | Some(Verb::List) => list(context),
             Some(Verb::Set(set)) => set.run(context),
             Some(Verb::Run { workload, no_wait }) => {
-                let request = BackupRequest { workload: workload.as_ref().map(ToString::to_string) };
+                let request = BackupRequest { workload: workload.as_ref().map(ToString::to_string), repair: false };
                 let answer = context.send(endpoint::BACKUPS_RUN.with(&request))?;
-                follow(context, answer, workload.as_ref(), *no_wait, "")
+                follow(context, answer, workload.as_ref().map_or(Scope::All, Scope::Workload), *no_wait, "")
             }
+            Some(Verb::Repair { workload, yes }) => repair(context, workload.as_ref(), *yes),
             Some(Verb::Disable) => disable(context),
         }
     }
@@ -108,14 +128,49 @@ impl Set {
         if is_new {
             progress.line(format!("wrote a new key to {}", quoted_path(&self.key_file)));
         }
-        let wanted = BackupSet { location: self.location.clone(), key, variables, minute_of_day: self.at };
+        let wanted = BackupSet {
+            location: self.location.clone(),
+            key,
+            variables,
+            minute_of_day: self.at,
+            verify_days: self.verify_days,
+        };
         let (page, answer) = context
             .call(endpoint::BACKUPS_SET.with(&wanted))
             .map_err(|failure| explain_new_key(failure, &self.key_file, is_new))?;
         progress.line(text::schedule(&page));
         let ending = text::what_to_keep(&self.location, &self.key_file, self.env_file.as_deref());
-        follow(context, answer, None, self.no_wait, &ending)
+        follow(context, answer, Scope::All, self.no_wait, &ending)
     }
+}
+
+fn list(context: &Context) -> Result<Output, Failure> {
+    let (mut page, mut output) = context.call(endpoint::BACKUPS_PAGE.request())?;
+    let recorded = page.clone();
+    let warnings = backups::compare_with_repositories(&context.client()?, &mut page)?;
+    // Only the corrected parts are replaced, so that the fields of a newer node stay.
+    if let Some(cluster) = &page.cluster
+        && page.cluster != recorded.cluster
+    {
+        output.data["cluster"]["last"] = json!(cluster.last);
+    }
+    for (name, backup) in &page.workloads {
+        if recorded.workloads.get(name) != Some(backup) {
+            output.data["workloads"][name.as_str()]["last"] = json!(backup.last);
+        }
+    }
+    Ok(Output { human: text::list(&page, context.style), ..output }.warn(warnings))
+}
+
+fn repair(context: &Context, workload: Option<&Name>, yes: bool) -> Result<Output, Failure> {
+    let (page, _) = context.call(endpoint::BACKUPS_PAGE.request())?;
+    // Otherwise the request is rejected, with the reason.
+    if let Some(backup) = workload.map_or(page.cluster.as_ref(), |name| page.workloads.get(name)) {
+        confirm(yes, &text::repair_question(workload, backup))?;
+    }
+    let request = BackupRequest { workload: workload.map(ToString::to_string), repair: true };
+    let answer = context.send(endpoint::BACKUPS_RUN.with(&request))?;
+    follow(context, answer, workload.map_or(Scope::Cluster, Scope::Workload), false, "")
 }
 
 /// A mistyped path of the key file looks like a wrong key.
@@ -131,13 +186,7 @@ fn explain_new_key(failure: Failure, key_file: &Path, is_new: bool) -> Failure {
 }
 
 /// Follows the backups that were asked for. The result ends with `ending`, also if the command is interrupted.
-fn follow(
-    context: &Context,
-    answer: Output,
-    workload: Option<&Name>,
-    no_wait: bool,
-    ending: &str,
-) -> Result<Output, Failure> {
+fn follow(context: &Context, answer: Output, scope: Scope<'_>, no_wait: bool, ending: &str) -> Result<Output, Failure> {
     if no_wait {
         let human = format!("The backups begin. See how they go: postroad backups list{ending}");
         return Ok(Outcome::Detached.mark(Output { human, ..answer }));
@@ -145,11 +194,11 @@ fn follow(
     let interrupt = Interrupt::catch(context.global.json);
     let progress = ProgressOutput::new(context.style, context.global.json);
     let mut printed = BTreeSet::new();
-    let followed = backups::follow(&context.client()?, answer, workload, &mut |page, answer| {
+    let followed = backups::follow(&context.client()?, answer, scope, &mut |page, answer| {
         let human =
             format!("\nThe command was interrupted, and the backups continue. See them: postroad backups list{ending}");
         interrupt.prepare(Outcome::Interrupted.mark(Output { human, ..answer.clone() }));
-        for step in text::steps(page, workload) {
+        for step in text::steps(page, scope) {
             if printed.insert(step.clone()) {
                 progress.line(step);
             }
@@ -157,8 +206,8 @@ fn follow(
     });
     drop(interrupt);
     let (outcome, page, answer) = followed?;
-    let human = text::results(&page, workload, outcome) + ending;
-    Ok(outcome.mark(Output { human, ..answer }).warn(text::warnings(&page, workload)))
+    let human = text::results(&page, scope, outcome) + ending;
+    Ok(outcome.mark(Output { human, ..answer }).warn(text::warnings(&page, scope)))
 }
 
 fn disable(context: &Context) -> Result<Output, Failure> {

@@ -9,5 +9,6 @@ mod disk;
 mod power;
 mod previous;
 mod promotions;
+mod repositories;
 mod restores;
 mod shop;

@@ -5,7 +5,10 @@ use std::{fmt, sync::Arc};
 use postroad_api::types::recovery::BackupDocument;
 use postroad_cluster::{
     id::Name,
-    workload::backup::{BackupError, MadeBackup},
+    workload::backup::{
+        BackupError, MadeBackup,
+        verification::{Damage, DataPart},
+    },
 };
 use postroad_copier::files::Files;
 use postroad_core::time::WallTime;
@@ -36,6 +39,19 @@ pub trait BackupStore: Send + Sync + fmt::Debug + 'static {
 
     /// Removes the snapshots that are too old, and frees their room.
     fn expire(&self, repository: Repository) -> BackupFuture<()>;
+
+    /// Checks the repository's structure, and reads one part of its data. An error means that the check could not run.
+    /// The damage lists no snapshots yet. It counts as located if data is only missing, which [`Self::is_complete`] finds.
+    fn check(&self, repository: Repository, part: Option<DataPart>) -> BackupFuture<Option<Damage>>;
+
+    /// Rebuilds the index from the pack files that exist, so that the next backup uploads what is missing.
+    fn rebuild_index(&self, repository: Repository) -> BackupFuture<()>;
+
+    /// Salvages the intact data of corrupt pack files, and deletes those files.
+    fn repair_packs(&self, repository: Repository, packs: Vec<String>) -> BackupFuture<()>;
+
+    /// Whether the index has all the data of a snapshot.
+    fn is_complete(&self, repository: Repository, snapshot: String) -> BackupFuture<bool>;
 
     /// The backups, the oldest first. A repository that is missing is `Absent`.
     fn snapshots(&self, repository: Repository) -> BackupFuture<Vec<Snapshot>>;

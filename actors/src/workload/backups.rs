@@ -1,24 +1,28 @@
 //! The actor that schedules backups, and backs up the cluster's own state. It runs on every control node, and is idle
 //! where another one leads.
 
+mod repository;
+
 use std::{collections::BTreeMap, fmt::Write as _, sync::Arc};
 
 use postroad_cluster::{
     id::{Name, NodeId},
     workload::{
         WorkloadAction,
+        archivist::view::ErrandState,
         backup::{
-            BackupAction, BackupCause, BackupError, BackupResult, BackupSettings, BackupStep,
+            BackupAction, BackupCause, BackupError, BackupResult, BackupSettings, BackupStep, Maintenance,
             scheduler::{Agreed, Effect, Event, Scheduler},
         },
         view::WorkloadReport,
     },
 };
-use postroad_core::collect::Collect as _;
+use postroad_core::{collect::Collect as _, level::Level};
 use postroad_raft::Consensus;
 use postroad_runtime::{actor::EffectHandler, handle::Handle};
 use postroad_trust::{SecretValue, sha256};
 
+pub(super) use self::repository::OpenRepository;
 use super::Workloads;
 use crate::{
     addresses, agreement,
@@ -43,15 +47,6 @@ pub fn workload_password(key: &SecretValue, workload: &Name) -> SecretValue {
 
 pub(super) fn key_missing() -> BackupError {
     BackupError::new(BackupCause::Other, "no control node has given this node the keys for its backups yet")
-}
-
-/// Removes old snapshots after a backup. A failure is only a warning, since storage may be set up to forbid that.
-pub(super) async fn expire_after(store: &dyn BackupStore, repository: Repository, made: BackupResult) -> BackupResult {
-    let mut made = made?;
-    if let Err(error) = store.expire(repository).await {
-        made.warning.get_or_insert(format!("old backups were not removed: {}", error.reason));
-    }
-    Ok(made)
 }
 
 /// Carries out the effects of the scheduler.
@@ -92,34 +87,37 @@ impl SchedulerHandler {
         let state = self.consensus.state();
         let Some(settings) = state.workloads.backups.settings.clone() else { return };
         let may_create = state.workloads.backups.cluster.last.is_none();
+        let log = &state.workloads.backups.cluster;
+        let maintenance = (state.level >= Level(5)).then(|| log.maintenance(&settings.target));
         let version = state.version;
         drop(state);
         let node = self.workloads.node.me;
         let began = self.workloads.node.wall();
-        let result = self.store_cluster(&settings, may_create).await;
+        let result = Box::pin(self.store_cluster(&settings, may_create, maintenance)).await;
         if let Err(error) = &result {
             tracing::warn!(reason = error.reason, "the backup of the cluster has failed");
         }
         self.propose(BackupAction::ClusterEnded { settings: settings.version, version, began, node, result }).await;
     }
 
-    async fn store_cluster(&self, settings: &BackupSettings, may_create: bool) -> BackupResult {
-        let Workloads { node, control, .. } = &*self.workloads;
+    async fn store_cluster(
+        &self,
+        settings: &BackupSettings,
+        may_create: bool,
+        maintenance: Option<Maintenance>,
+    ) -> BackupResult {
         let store = self.workloads.backup_store()?;
-        let taken = control.take_backup().await;
+        let taken = self.workloads.control.take_backup().await;
         let (document, lacking) = taken.map_err(|refusal| BackupError::new(BackupCause::Other, refusal.message))?;
-        let repository = Repository {
-            location: settings.target.location.clone(),
-            workload: None,
-            variables: node.open(&settings.target.variables).ok_or_else(key_missing)?,
-            password: node.open(&settings.target.key).ok_or_else(key_missing)?,
-        };
+        let repository = self.workloads.cluster_repository(settings)?;
         store.open(repository.clone(), may_create).await?;
-        let mut made = store.back_up_cluster(repository.clone(), document).await?;
+        let opened = OpenRepository { store, repository, is_new: may_create, maintenance };
+        opened.repair_if_requested().await?;
+        let mut made = opened.store.back_up_cluster(opened.repository.clone(), document).await?;
         if let Some(secret) = lacking.first() {
             made.warning = Some(format!("the backup lacks a value of the secret {secret}"));
         }
-        expire_after(&*store, repository, Ok(made)).await
+        opened.finish(made).await
     }
 }
 
@@ -181,6 +179,28 @@ impl Workloads {
         }
     }
 
+    /// The backups of the cluster's own state, the oldest first.
+    ///
+    /// # Errors
+    /// If the repository cannot be read, or this node is not a control node.
+    #[doc(hidden)]
+    pub async fn cluster_snapshots(&self, settings: &BackupSettings) -> Result<Vec<Snapshot>, BackupError> {
+        self.backup_store()?.snapshots(self.cluster_repository(settings)?).await
+    }
+
+    fn cluster_repository(&self, settings: &BackupSettings) -> Result<Repository, BackupError> {
+        Ok(Repository {
+            location: settings.target.location.clone(),
+            workload: None,
+            variables: self.node.open(&settings.target.variables).ok_or_else(key_missing)?,
+            password: self.node.open(&settings.target.key).ok_or_else(key_missing)?,
+        })
+    }
+
+    pub(super) fn maintenance(&self, workload: &Name) -> Option<Maintenance> {
+        self.archivist_view(workload)?.repository?.maintenance
+    }
+
     /// A workload's repository, and whether that may still be missing.
     pub(super) fn repository(&self, workload: &Name) -> Result<(Repository, bool), BackupError> {
         let view = self.archivist_view(workload).and_then(|view| view.repository).ok_or_else(key_missing)?;
@@ -197,7 +217,15 @@ impl Workloads {
     pub(super) fn inform_scheduler(&self, from: NodeId, report: &WorkloadReport) {
         let errands =
             report.archivists.iter().filter_map(|(name, report)| Some((name.clone(), report.errand.clone()?)));
-        let errands = errands.collect_map();
+        let mut errands = errands.collect_map();
+        // Below level 5 the log would reject a proposal with these fields, including its steps for other workloads.
+        for errand in errands.values_mut() {
+            if let ErrandState::BackedUp(Ok(made)) = &mut errand.state
+                && self.node.snapshot().is_none_or(|snapshot| snapshot.content.level < Level(5))
+            {
+                made.check = None;
+            }
+        }
         if !errands.is_empty()
             && let Some(scheduler) = addresses::backup_scheduler(&self.node.registry)
         {

@@ -19,6 +19,7 @@ use crate::{
     update::UpdateAction,
     workload::{
         WorkloadAction,
+        backup::BackupAction,
         change::{Change, DataStep, ReplicaOrder, RolloutStep},
         data::Origin,
         ingress::HttpAddresses,
@@ -157,6 +158,7 @@ fn of_workload(action: &WorkloadAction) -> Level {
         {
             Level(3)
         }
+        WorkloadAction::Backup(BackupAction::Repair { .. }) => Level(5),
         WorkloadAction::Backup(_) | WorkloadAction::Restore { .. } => Level(4),
         WorkloadAction::Data { .. } => Level(3),
         WorkloadAction::Put { spec, .. } => of_listeners(&spec.consumers),

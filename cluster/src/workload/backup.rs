@@ -6,9 +6,11 @@
 
 use std::collections::BTreeMap;
 
-use postroad_core::time::WallTime;
+use postroad_core::{codec::Since, time::WallTime};
 use serde::{Deserialize, Serialize};
 
+pub use self::snapshot_id::{is_same_snapshot, is_snapshot_id};
+use self::verification::{CheckOutcome, DataPart, Verification};
 use crate::{
     id::{Name, NodeId, Version},
     sealed::Sealed,
@@ -17,6 +19,8 @@ use crate::{
 mod images;
 pub mod location;
 pub mod scheduler;
+mod snapshot_id;
+pub mod verification;
 
 /// What the cluster has agreed on about all backups.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -47,6 +51,9 @@ pub struct BackupTarget {
     pub key: Sealed,
     /// When the nightly backups begin, in minutes after midnight UTC.
     pub minute_of_day: u32,
+    /// The number of checks that together read all data, or `None` for the default. Zero checks only the structure.
+    #[serde(default, with = "Since::<5>")]
+    pub verify_days: Option<u32>,
 }
 
 /// The backups of one workload.
@@ -68,6 +75,20 @@ pub struct BackupLog {
     pub last: Option<LastBackup>,
     /// Set if the latest try has failed.
     pub failure: Option<FailedBackup>,
+    #[serde(default, with = "Since::<5>")]
+    pub verification: Verification,
+}
+
+/// What a host needs from the log to verify and clean up a repository. Hosts get it from format level 5.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Maintenance {
+    /// The part of the data that the next check reads.
+    pub part: Option<DataPart>,
+    pub is_repair_requested: bool,
+    /// Whether the last check found wrong data, which a repair finds by reading all of it.
+    pub is_corrupt: bool,
+    /// The last backup, which the repository should still have.
+    pub last: Option<String>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -113,6 +134,9 @@ pub struct MadeBackup {
     pub added_bytes: u64,
     /// What went wrong without spoiling it, such as the removal of old snapshots.
     pub warning: Option<String>,
+    /// The check that followed it. The log moves this into its [`Verification`].
+    #[serde(default, with = "Since::<5>")]
+    pub check: Option<Box<CheckOutcome>>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -154,6 +178,8 @@ pub enum BackupAction {
     Advance { settings: Version, steps: BTreeMap<Name, BackupStep> },
     /// A control node has tried to back up the cluster's state, as that was at `version`.
     ClusterEnded { settings: Version, version: Version, began: WallTime, node: NodeId, result: BackupResult },
+    /// Requests a backup of a workload, or else of the cluster, that also deletes what is damaged in its repository.
+    Repair { workload: Option<Name> },
 }
 
 /// What the scheduler does for one workload.
@@ -175,6 +201,26 @@ impl BackupError {
     pub fn new(cause: BackupCause, reason: impl Into<String>) -> Self {
         Self { cause, reason: reason.into() }
     }
+
+    /// The check after a backup found that this backup cannot be restored.
+    #[must_use]
+    pub fn incomplete() -> Self {
+        let reason = "the new backup is incomplete, because the storage has lost data. The next one uploads it again";
+        Self::new(BackupCause::Other, reason)
+    }
+}
+
+impl BackupLog {
+    #[must_use]
+    pub fn maintenance(&self, target: &BackupTarget) -> Maintenance {
+        let verification = &self.verification;
+        Maintenance {
+            part: verification.next_part(target.verify_days),
+            is_repair_requested: verification.is_repair_requested,
+            is_corrupt: verification.damage.as_ref().is_some_and(|open| !open.damage.is_located),
+            last: self.last.as_ref().map(|last| last.made.snapshot.clone()),
+        }
+    }
 }
 
 impl BackupRun {
@@ -183,10 +229,4 @@ impl BackupRun {
     pub fn node(&self) -> NodeId {
         self.standby.unwrap_or(self.owner)
     }
-}
-
-/// Whether a text can be restic's id of a snapshot. Any other could be taken for an option.
-#[must_use]
-pub fn is_snapshot_id(text: &str) -> bool {
-    (8..=64).contains(&text.len()) && text.bytes().all(|letter| letter.is_ascii_hexdigit())
 }

@@ -386,6 +386,14 @@ pub const BACKUP_RETRY_AFTER: Duration = Duration::from_mins(10);
 #[doc(hidden)]
 pub const BACKUP_RETRY_AFTER_MAX: Duration = Duration::from_hours(2);
 
+/// The number of nightly checks that together read all of a repository's data.
+#[doc(hidden)]
+pub const VERIFY_DAYS_DEFAULT: u32 = 30;
+
+/// restic divides a repository's data into at most this many parts.
+#[doc(hidden)]
+pub const VERIFY_DAYS_MAX: u32 = 256;
+
 /// How long a backup or a restore waits for a word from its host. That is enough for a reload or a restart of the node.
 #[doc(hidden)]
 pub const ERRAND_UNREPORTED_MAX: Duration = Duration::from_mins(1);

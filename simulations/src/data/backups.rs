@@ -9,7 +9,10 @@ use postroad_actors::ports::{
 use postroad_api::types::recovery::BackupDocument;
 use postroad_cluster::{
     id::Name,
-    workload::backup::{BackupCause, BackupError, MadeBackup},
+    workload::backup::{
+        BackupCause, BackupError, MadeBackup,
+        verification::{Damage, DataPart},
+    },
 };
 use postroad_copier::files::Files;
 use tokio::time::sleep;
@@ -31,6 +34,16 @@ impl SimData {
     /// From now on the storage of backups fails for this cause, or with nothing, works again.
     pub fn fail_backups(&self, cause: Option<BackupCause>) {
         self.truth().storage.fault = cause;
+    }
+
+    /// From now on every check fails to run for this cause, or with `None`, runs again.
+    pub fn fail_checks(&self, cause: Option<BackupCause>) {
+        self.truth().storage.check_fault = cause;
+    }
+
+    /// The storage loses a pack file that all backups of a workload, or else of the cluster, depend on.
+    pub fn lose_pack(&self, workload: Option<&Name>) {
+        self.truth().storage.lose_pack(workload);
     }
 
     /// The backups of a workload, or else of the cluster, the oldest first.
@@ -85,12 +98,18 @@ impl BackupStore for SimDataHost {
             {
                 truth.find("data-backup", format!("the backup from {host:?} shows no moment: {why}"));
             }
-            truth.storage.add(&repository, SimBackup { taken, host, files, is_spoiled })
+            truth.storage.add(&repository, SimBackup { taken, host, files, is_spoiled, is_incomplete: false })
         })
     }
 
     fn back_up_cluster(&self, repository: Repository, document: BackupDocument) -> BackupFuture<MadeBackup> {
-        let backup = SimBackup { taken: document.time, host: self.host, files: Image::default(), is_spoiled: false };
+        let backup = SimBackup {
+            taken: document.time,
+            host: self.host,
+            files: Image::default(),
+            is_spoiled: false,
+            is_incomplete: false,
+        };
         self.call_after(CALL_TAKES, move |truth| truth.storage.add(&repository, backup))
     }
 
@@ -112,6 +131,36 @@ impl BackupStore for SimDataHost {
         })
     }
 
+    fn check(&self, repository: Repository, _part: Option<DataPart>) -> BackupFuture<Option<Damage>> {
+        let takes = if repository.workload.is_some() { TRANSFER_TAKES } else { CALL_TAKES };
+        self.call_after(takes, move |truth| {
+            if let Some(cause) = truth.storage.check_fault {
+                return Err(failure(cause));
+            }
+            let is_damaged = truth.storage.open(&repository, false)?.values().any(|backup| backup.is_incomplete);
+            Ok(is_damaged.then(|| Damage {
+                reason: "a pack does not exist".to_owned(),
+                is_located: true,
+                ..Damage::default()
+            }))
+        })
+    }
+
+    fn rebuild_index(&self, repository: Repository) -> BackupFuture<()> {
+        self.call_after(CALL_TAKES, move |truth| truth.storage.rebuild_index(&repository))
+    }
+
+    /// The simulated storage loses pack files, but does not corrupt them.
+    fn repair_packs(&self, repository: Repository, _packs: Vec<String>) -> BackupFuture<()> {
+        BackupStore::open(self, repository, false)
+    }
+
+    fn is_complete(&self, repository: Repository, snapshot: String) -> BackupFuture<bool> {
+        self.call_after(CALL_TAKES, move |truth| {
+            Ok(truth.storage.open(&repository, false)?.get(&snapshot).is_some_and(|backup| !backup.is_incomplete))
+        })
+    }
+
     fn snapshots(&self, repository: Repository) -> BackupFuture<Vec<Snapshot>> {
         self.call_after(CALL_TAKES, move |truth| {
             let stored = truth.storage.open(&repository, false)?.iter();
@@ -127,7 +176,7 @@ impl BackupStore for SimDataHost {
         let files = self.files_of(scratch(&data.workload, "reader"), &directory, root_names(&data));
         self.call_after(TRANSFER_TAKES, move |truth| {
             let stored = truth.storage.open(&repository, false)?.get(&snapshot).cloned();
-            let backup = stored.ok_or_else(|| failure(BackupCause::Other))?;
+            let backup = stored.filter(|backup| !backup.is_incomplete).ok_or_else(|| failure(BackupCause::Other))?;
             backup.files.write(&mut truth.machine(host).disk, &roots).expect("the scratch directory is empty");
             Ok(files)
         })

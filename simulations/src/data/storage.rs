@@ -23,6 +23,8 @@ pub struct SimBackup {
     pub files: Image,
     /// Whether the files changed during the upload.
     pub is_spoiled: bool,
+    /// Whether the storage has lost some of its data.
+    pub is_incomplete: bool,
 }
 
 /// A repository's snapshots by ID. IDs increase over time.
@@ -32,7 +34,9 @@ pub(super) type Snapshots = BTreeMap<String, SimBackup>;
 pub(super) struct Storage {
     /// The error that every call fails with. Full storage can still be opened and read.
     pub(super) fault: Option<BackupCause>,
-    /// The repositories by workload. The key of the cluster's own repository is `None`.
+    /// What only a check fails with.
+    pub(super) check_fault: Option<BackupCause>,
+    /// By their workloads. The cluster's own has none.
     repositories: BTreeMap<Option<Name>, Stored>,
     last_id: u64,
 }
@@ -41,6 +45,8 @@ pub(super) struct Storage {
 struct Stored {
     password: SecretValue,
     snapshots: Snapshots,
+    /// Whether the index lists data that is gone. Every new snapshot then refers to that data too.
+    has_stale_index: bool,
 }
 
 pub(super) fn failure(cause: BackupCause) -> BackupError {
@@ -53,7 +59,11 @@ impl Storage {
             return Err(failure(cause));
         }
         if may_create {
-            let empty = || Stored { password: repository.password.clone(), snapshots: Snapshots::new() };
+            let empty = || Stored {
+                password: repository.password.clone(),
+                snapshots: Snapshots::new(),
+                has_stale_index: false,
+            };
             self.repositories.entry(repository.workload.clone()).or_insert_with(empty);
         }
         let stored = self.repositories.get_mut(&repository.workload).ok_or_else(|| failure(BackupCause::Absent))?;
@@ -63,15 +73,32 @@ impl Storage {
         Ok(&mut stored.snapshots)
     }
 
-    pub(super) fn add(&mut self, repository: &Repository, backup: SimBackup) -> BackupResult {
+    pub(super) fn add(&mut self, repository: &Repository, mut backup: SimBackup) -> BackupResult {
         if let Some(cause) = self.fault {
             return Err(failure(cause));
         }
         self.last_id += 1;
         let snapshot = format!("{:08x}", self.last_id);
         let taken = backup.taken;
+        backup.is_incomplete = self.repositories.get(&repository.workload).is_some_and(|stored| stored.has_stale_index);
         self.open(repository, false)?.insert(snapshot.clone(), backup);
         Ok(MadeBackup { snapshot, taken, ..MadeBackup::default() })
+    }
+
+    pub(super) fn lose_pack(&mut self, workload: Option<&Name>) {
+        let Some(stored) = self.repositories.get_mut(&workload.cloned()) else { return };
+        stored.has_stale_index = true;
+        for backup in stored.snapshots.values_mut() {
+            backup.is_incomplete = true;
+        }
+    }
+
+    pub(super) fn rebuild_index(&mut self, repository: &Repository) -> Result<(), BackupError> {
+        self.open(repository, false)?;
+        if let Some(stored) = self.repositories.get_mut(&repository.workload) {
+            stored.has_stale_index = false;
+        }
+        Ok(())
     }
 
     pub(super) fn backups(&self, workload: Option<&Name>) -> Vec<SimBackup> {

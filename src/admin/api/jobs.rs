@@ -17,6 +17,7 @@ use postroad_actors::{
 };
 use postroad_api::{
     endpoint,
+    status::workload::backup::BackupFault,
     types::{
         EngineHost, EnginePage, ExecResult, Job, JobCall, JobRequest, Task, backups::ListedBackup, storage::StorageTask,
     },
@@ -28,7 +29,7 @@ use postroad_cluster::{
     limits::REMOTE_ACTION_TIMEOUT,
     printable::printable,
     refusal::{Refusal, code},
-    workload::{WorkloadAction, container::EngineReport, limits::EXEC_NOTE_BYTES_MAX},
+    workload::{WorkloadAction, backup::BackupError, container::EngineReport, limits::EXEC_NOTE_BYTES_MAX},
 };
 use postroad_core::level::Level;
 use postroad_host::{api::exchange, output::errors::Failure};
@@ -178,6 +179,14 @@ impl ApiState {
                 Box::pin(async move { working.await.map_err(failed) })
             }
             Task::ListBackups { workload } => Box::pin(list_backups(Arc::clone(workloads), workload)),
+            Task::ListClusterBackups => {
+                let settings = self.consensus()?.state().workloads.backups.settings.clone();
+                let workloads = Arc::clone(workloads);
+                Box::pin(async move {
+                    let Some(settings) = settings else { return Ok(json!([])) };
+                    describe_snapshots(workloads.cluster_snapshots(&settings).await)
+                })
+            }
             Task::ExportProject { workload } => {
                 let exporting =
                     workloads.export_project(&workload).map_err(|why| storage_failed(EngineError::refused(why)))?;
@@ -208,8 +217,14 @@ impl ApiState {
 }
 
 async fn list_backups(workloads: Arc<Workloads>, workload: Name) -> Result<Value, Failure> {
-    let snapshots = workloads.backup_snapshots(&workload).await.map_err(|error| {
-        Refusal::new(code::BACKUP_REPOSITORY, error.reason, "See how the backups have gone: postroad backups list")
+    describe_snapshots(workloads.backup_snapshots(&workload).await)
+}
+
+fn describe_snapshots(snapshots: Result<Vec<Snapshot>, BackupError>) -> Result<Value, Failure> {
+    let snapshots = snapshots.map_err(|error| {
+        let hint = "See how the backups have gone: postroad backups list";
+        let failure = Failure::from(Refusal::new(code::BACKUP_REPOSITORY, error.reason, hint));
+        failure.details(json!({ "cause": BackupFault::from(error.cause) }))
     })?;
     let mut listed = Vec::new();
     for Snapshot { id, taken, bytes } in snapshots {

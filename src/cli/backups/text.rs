@@ -4,10 +4,13 @@ use std::{path::Path, time::Duration};
 
 use postroad_api::{
     format::{bytes, duration, relative_time},
-    status::workload::backup::BackupStatus,
+    status::workload::{backup::BackupStatus, restore::Moment},
     types::backups::BackupPage,
 };
-use postroad_client::plan::{backups::asked_for, outcome::Outcome};
+use postroad_client::plan::{
+    backups::{Scope, asked_for},
+    outcome::Outcome,
+};
 use postroad_cluster::id::Name;
 use postroad_host::output::{
     result::Style,
@@ -30,20 +33,33 @@ pub(super) fn schedule(page: &BackupPage) -> String {
 
 pub(super) fn list(page: &BackupPage, style: Style) -> String {
     let mut lines = vec![schedule(page)];
-    let mut table = Table::new(["backup of", "last", ">size", ">added", "made on", "next"]);
+    let mut table = Table::new(["backup of", "last", ">size", ">added", "made on", "verified", "next"]);
     let mut remarks = Vec::new();
-    for (workload, backup) in asked_for(page, None) {
+    for (workload, backup) in asked_for(page, Scope::All) {
         let subject = subject(workload);
         let next = match (&backup.running, &backup.obstacle, backup.next) {
             (Some(_), ..) => "under way".to_owned(),
             (None, None, Some(next)) => relative_time(next, page.now),
             (None, ..) => "waits".to_owned(),
         };
+        let verified = match backup.verified {
+            _ if backup.damage.is_some() => "damaged".to_owned(),
+            Some(time) => relative_time(time, page.now),
+            None => "never".to_owned(),
+        };
         if let Some(last) = &backup.last {
             let age = format!("{} ago{}", last.age(), if backup.is_stale { ", stale" } else { "" });
-            table.row([subject.clone(), age, bytes(last.bytes), bytes(last.added_bytes), last.node.clone(), next]);
+            table.row([
+                subject.clone(),
+                age,
+                bytes(last.bytes),
+                bytes(last.added_bytes),
+                last.node.clone(),
+                verified,
+                next,
+            ]);
         } else {
-            table.row([subject.clone(), "none yet".to_owned(), String::new(), String::new(), String::new(), next]);
+            table.row([subject.as_str(), "none yet", "", "", "", "", next.as_str()]);
         }
         if let Some(running) = &backup.running {
             remarks.push(format!("{subject}: {}", running.waits_for));
@@ -52,12 +68,13 @@ pub(super) fn list(page: &BackupPage, style: Style) -> String {
             remarks.push(format!("{subject}: no backup begins, since {obstacle}"));
         }
         remarks.extend(failure(workload, backup));
+        remarks.extend(damage(workload, backup));
     }
     if !table.is_empty() {
         lines.push(table.render_whole(style).trim_end().to_owned());
     }
     lines.extend(remarks);
-    lines.extend(warnings(page, None));
+    lines.extend(warnings(page, Scope::All));
     lines.join("\n")
 }
 
@@ -68,21 +85,41 @@ fn failure(workload: Option<&Name>, backup: &BackupStatus) -> Option<String> {
     Some(format!("the backup of {} has failed on {}: {}\n  {remedy}", subject(workload), failure.node, failure.reason))
 }
 
+/// What a check found, and on a second line what to do.
+fn damage(workload: Option<&Name>, backup: &BackupStatus) -> Option<String> {
+    let damage = backup.damage.as_ref()?;
+    Some(format!("{}\n  {}", damage.summary(&subject(workload)), damage.remedy(workload, backup.failure.is_some())))
+}
+
+/// What `backups repair` asks the operator to confirm.
+pub(super) fn repair_question(workload: Option<&Name>, backup: &BackupStatus) -> String {
+    let subject = subject(workload);
+    let mut question = format!("backups of {subject} that are still damaged after a new backup will be deleted");
+    if let Some(damage) = backup.damage.as_ref().filter(|damage| damage.is_located && !damage.incomplete.is_empty()) {
+        let ids: Vec<String> = damage.incomplete.iter().map(|snapshot| Moment::id_of_backup(snapshot)).collect();
+        question = format!("{question} (currently {})", ids.join(", "));
+    }
+    format!("{question}, including the files in them that are intact")
+}
+
 /// What has gone wrong in the last backups without spoiling them.
-pub(super) fn warnings(page: &BackupPage, workload: Option<&Name>) -> Vec<String> {
+pub(super) fn warnings(page: &BackupPage, scope: Scope<'_>) -> Vec<String> {
     let mut warnings = Vec::new();
-    for (workload, backup) in asked_for(page, workload) {
+    for (workload, backup) in asked_for(page, scope) {
         if let Some(warning) = backup.last.as_ref().and_then(|last| last.warning.as_ref()) {
             warnings.push(format!("in the last backup of {}, {warning}", subject(workload)));
+        }
+        if let Some(reason) = &backup.verification_skipped {
+            warnings.push(format!("the last backup of {} was not verified: {reason}", subject(workload)));
         }
     }
     warnings
 }
 
 /// What each backup that was asked for is doing now.
-pub(super) fn steps(page: &BackupPage, workload: Option<&Name>) -> Vec<String> {
+pub(super) fn steps(page: &BackupPage, scope: Scope<'_>) -> Vec<String> {
     let mut steps = Vec::new();
-    for (workload, backup) in asked_for(page, workload) {
+    for (workload, backup) in asked_for(page, scope) {
         let subject = subject(workload);
         if let Some(running) = &backup.running {
             steps.push(format!("backing up {subject}: {}", running.waits_for));
@@ -94,20 +131,23 @@ pub(super) fn steps(page: &BackupPage, workload: Option<&Name>) -> Vec<String> {
 }
 
 /// How each backup that was asked for has ended.
-pub(super) fn results(page: &BackupPage, workload: Option<&Name>, outcome: Outcome) -> String {
+pub(super) fn results(page: &BackupPage, scope: Scope<'_>, outcome: Outcome) -> String {
     let mut lines = Vec::new();
-    for (workload, backup) in asked_for(page, workload) {
+    for (workload, backup) in asked_for(page, scope) {
         let subject = subject(workload);
         if backup.is_requested {
             let why = backup.obstacle.as_ref().map(|obstacle| format!(", since {obstacle}")).unwrap_or_default();
             lines.push(format!("the backup of {subject} has not ended yet{why}"));
         } else if let Some(failure) = failure(workload, backup) {
             lines.push(failure);
-        } else if let Some(last) = &backup.last {
+        } else if let Some(last) = &backup.last
+            && backup.damage.as_ref().is_none_or(|damage| damage.is_located)
+        {
             let took = duration(Duration::from_secs(last.took_seconds.max(1)));
             let sizes = format!("{}, with {} added to the storage", bytes(last.bytes), bytes(last.added_bytes));
             lines.push(format!("{subject} is backed up: {sizes} by {} in {took}", last.node));
         }
+        lines.extend(damage(workload, backup));
     }
     let why = match outcome {
         Outcome::Superseded => Some("Another command has turned backups off, or removed the workload"),
@@ -171,7 +211,7 @@ mod tests {
             text.lines().map(|line| line.split_whitespace().collect::<Vec<_>>().join(" ")).collect();
         for expected in [
             "Backups go to /mnt/backups, every night at 02:00 UTC",
-            "the cluster 2 h ago 2 KiB 9 B a in 1 h",
+            "the cluster 2 h ago 2 KiB 9 B a never in 1 h",
             "workload mail none yet waits",
             "the backup of workload shop has failed on b: no space left",
             "Make room in the storage, and try again: postroad backups run shop",
@@ -183,7 +223,7 @@ mod tests {
 
     #[test]
     fn an_earlier_backup_is_never_reported_as_the_new_one() {
-        let text = results(&page(), None, Outcome::TimedOut);
+        let text = results(&page(), Scope::All, Outcome::TimedOut);
         assert!(text.starts_with("the cluster is backed up: 2 KiB, with 9 B added to the storage by a in 3 s\n"));
         assert!(text.contains("workload mail has not ended yet, since its data is being restored"), "{text}");
         assert!(text.contains("workload shop has failed") && !text.contains("shop is backed up"), "{text}");

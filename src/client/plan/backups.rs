@@ -6,10 +6,18 @@ use std::{
     time::{Duration, Instant},
 };
 
-use postroad_api::{Failure, Output, endpoint, status::workload::backup::BackupStatus, types::backups::BackupPage};
-use postroad_cluster::{id::Name, refusal::Kind};
+use postroad_api::{
+    Failure, Output, endpoint,
+    status::workload::backup::{BackupStatus, LastBackupStatus},
+    types::{
+        Task,
+        backups::{BackupPage, ListedBackup},
+    },
+};
+use postroad_cluster::{id::Name, refusal::Kind, workload::backup::is_same_snapshot};
+use postroad_core::time::WallTime;
 
-use super::outcome::Outcome;
+use super::{jobs, outcome::Outcome};
 use crate::{Client, answer::read};
 
 const ASK_EVERY: Duration = Duration::from_millis(500);
@@ -18,15 +26,76 @@ const ASK_EVERY: Duration = Duration::from_millis(500);
 /// within seconds, unless that waits for a move or a restore.
 const IDLE_MAX: Duration = Duration::from_mins(3);
 
-/// The backups that were asked for: that of the cluster, and those of one workload or else of all. The cluster's own
-/// has no name.
-pub fn asked_for<'a>(page: &'a BackupPage, workload: Option<&Name>) -> Vec<(Option<&'a Name>, &'a BackupStatus)> {
+/// How long `backups list` waits for the repositories. One takes a second or two, unless its storage is down.
+const LISTING_MAX: Duration = Duration::from_secs(15);
+
+/// Compares each last backup in the page with its repository, and corrects the page if the backup was deleted from
+/// outside. Returns a warning for each such backup, and for each repository that could not be read.
+pub fn compare_with_repositories(client: &Client, page: &mut BackupPage) -> Result<Vec<String>, Failure> {
+    let mut owners = Vec::new();
+    let mut tasks = Vec::new();
+    for (workload, backup) in asked_for(page, Scope::All) {
+        let Some(last) = &backup.last else { continue };
+        let task = workload.map_or(Task::ListClusterBackups, |name| Task::ListBackups { workload: name.clone() });
+        tasks.push((backup.host.as_deref().unwrap_or(&last.node), task));
+        owners.push(workload.cloned());
+    }
+    let results = jobs::run_each_within(client, &tasks, LISTING_MAX)?;
+
+    let mut warnings = Vec::new();
+    for (workload, result) in owners.into_iter().zip(results) {
+        let (backup, subject, argument) = match &workload {
+            Some(name) => (page.workloads.get_mut(name), format!("workload {name}"), format!(" {name}")),
+            None => (page.cluster.as_mut(), "the cluster".to_owned(), String::new()),
+        };
+        let Some(backup) = backup else { continue };
+        match result.and_then(|output| read::<Vec<ListedBackup>>(&output)) {
+            Ok(listed) if replace_missing_last(backup, &listed, page.now) => warnings.push(format!(
+                "the last backup of {subject} is no longer in its repository. Make a new one: postroad backups \
+                 run{argument}"
+            )),
+            Ok(_) => {}
+            Err(failure) => warnings.push(format!(
+                "the last backup of {subject} may no longer exist, because its repository could not be read: {}",
+                failure.message
+            )),
+        }
+    }
+    Ok(warnings)
+}
+
+/// If the repository does not have the last backup, puts its newest one in that place and returns true.
+fn replace_missing_last(backup: &mut BackupStatus, listed: &[ListedBackup], now: WallTime) -> bool {
+    let Some(last) = &backup.last else { return false };
+    if listed.iter().any(|listed| is_same_snapshot(&listed.snapshot, &last.snapshot)) {
+        return false;
+    }
+    backup.last = listed.last().map(|newest| LastBackupStatus {
+        snapshot: newest.snapshot.clone(),
+        taken: newest.taken,
+        age_seconds: now.since(newest.taken).as_secs(),
+        bytes: newest.bytes.unwrap_or_default(),
+        ..LastBackupStatus::default()
+    });
+    true
+}
+
+/// Which backups a command is about. The cluster's own is always among them.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Scope<'a> {
+    All,
+    Cluster,
+    Workload(&'a Name),
+}
+
+/// The backups in a scope. The cluster's own has no name.
+pub fn asked_for<'a>(page: &'a BackupPage, scope: Scope<'_>) -> Vec<(Option<&'a Name>, &'a BackupStatus)> {
     let mut found = Vec::new();
     if let Some(cluster) = &page.cluster {
         found.push((None, cluster));
     }
     for (name, backup) in &page.workloads {
-        if workload.is_none_or(|wanted| wanted == name) {
+        if scope == Scope::All || scope == Scope::Workload(name) {
             found.push((Some(name), backup));
         }
     }
@@ -34,15 +103,15 @@ pub fn asked_for<'a>(page: &'a BackupPage, workload: Option<&Name>) -> Vec<(Opti
 }
 
 /// How the backups that the log entry `entry` has asked for have ended, if all of them have.
-fn verdict(page: &BackupPage, entry: u64, workload: Option<&Name>) -> Option<Outcome> {
-    let backups = asked_for(page, workload);
+fn verdict(page: &BackupPage, entry: u64, scope: Scope<'_>) -> Option<Outcome> {
+    let backups = asked_for(page, scope);
     if page.as_of < entry || backups.iter().any(|(_, backup)| backup.is_requested) {
         return None;
     }
-    if backups.is_empty() || workload.is_some_and(|name| !page.workloads.contains_key(name)) {
+    if backups.is_empty() || matches!(scope, Scope::Workload(name) if !page.workloads.contains_key(name)) {
         return Some(Outcome::Superseded);
     }
-    let has_failed = backups.iter().any(|(_, backup)| backup.failure.is_some());
+    let has_failed = backups.iter().any(|(_, backup)| backup.failure.is_some() || backup.damage.is_some());
     Some(if has_failed { Outcome::Failed } else { Outcome::Done })
 }
 
@@ -50,7 +119,7 @@ fn verdict(page: &BackupPage, entry: u64, workload: Option<&Name>) -> Option<Out
 pub fn follow(
     client: &Client,
     first: Output,
-    workload: Option<&Name>,
+    scope: Scope<'_>,
     report: &mut dyn FnMut(&BackupPage, &Output),
 ) -> Result<(Outcome, BackupPage, Output), Failure> {
     let mut page: BackupPage = read(&first)?;
@@ -59,7 +128,7 @@ pub fn follow(
     let mut progressed = Instant::now();
     let mut is_unreachable = false;
     let outcome = loop {
-        if let Some(outcome) = verdict(&page, entry, workload) {
+        if let Some(outcome) = verdict(&page, entry, scope) {
             break outcome;
         }
         if progressed.elapsed() >= IDLE_MAX {
@@ -94,26 +163,46 @@ mod tests {
     use super::*;
 
     #[test]
+    fn a_deleted_last_backup_gives_way_to_the_newest_in_the_repository() {
+        for (ids, expected) in
+            [(&["aaaaaaaa11", "bbbbbbbb22"][..], Some("bbbbbbbb")), (&["aaaaaaaa11"], Some("aaaaaaaa11")), (&[], None)]
+        {
+            let mut backup: BackupStatus =
+                serde_json::from_value(json!({ "last": { "snapshot": "bbbbbbbb" } })).unwrap();
+            let listed: Vec<ListedBackup> =
+                ids.iter().map(|id| ListedBackup { snapshot: (*id).to_owned(), ..ListedBackup::default() }).collect();
+            assert_eq!(replace_missing_last(&mut backup, &listed, WallTime(0)), ids.len() < 2);
+            assert_eq!(backup.last.as_ref().map(|last| last.snapshot.as_str()), expected);
+        }
+    }
+
+    #[test]
     fn only_the_backups_that_were_asked_for_decide_the_outcome() {
         let page = json!({
             "as_of": 7, "cluster": {},
-            "workloads": { "done": {}, "failed": { "failure": {} }, "waiting": { "is_requested": true, "failure": {} } },
+            "workloads": { "done": {}, "damaged": { "damage": {} },
+                "failed": { "failure": {} }, "waiting": { "is_requested": true, "failure": {} } },
         });
         let mut page: BackupPage = serde_json::from_value(page).unwrap();
         for (entry, workload, expected) in [
             (7, "done", Some(Outcome::Done)),
             (8, "done", None),
             (7, "failed", Some(Outcome::Failed)),
+            (7, "damaged", Some(Outcome::Failed)),
             (7, "waiting", None),
             (7, "removed", Some(Outcome::Superseded)),
         ] {
-            assert_eq!(verdict(&page, entry, Some(&workload.parse().unwrap())), expected, "{entry} {workload}");
+            assert_eq!(
+                verdict(&page, entry, Scope::Workload(&workload.parse().unwrap())),
+                expected,
+                "{entry} {workload}"
+            );
         }
-        assert_eq!(verdict(&page, 7, None), None);
+        assert_eq!(verdict(&page, 7, Scope::All), None);
         page.cluster.as_mut().unwrap().is_requested = true;
-        assert_eq!(verdict(&page, 7, Some(&"done".parse().unwrap())), None);
+        assert_eq!(verdict(&page, 7, Scope::Workload(&"done".parse().unwrap())), None);
         page.cluster.as_mut().unwrap().is_requested = false;
         page.workloads.retain(|_, backup| !backup.is_requested);
-        assert_eq!(verdict(&page, 7, None), Some(Outcome::Failed));
+        assert_eq!(verdict(&page, 7, Scope::All), Some(Outcome::Failed));
     }
 }

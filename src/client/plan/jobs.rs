@@ -121,6 +121,18 @@ pub fn run_on_all_within(
     Ok(runtime()?.block_on(asked.buffer_unordered(HOSTS_AT_ONCE).collect()))
 }
 
+/// Runs tasks that change nothing, each on its node, and waits no longer than `wait` for all of them together. The
+/// results are in the order of the tasks.
+pub(super) fn run_each_within(
+    client: &Client,
+    tasks: &[(&str, Task)],
+    wait: Duration,
+) -> Result<Vec<Result<Output, Failure>>, Failure> {
+    let deadline = Instant::now() + wait;
+    let asked = stream::iter(tasks).map(|(node, task)| follow_until(client, node, task.clone(), deadline));
+    Ok(runtime()?.block_on(asked.buffered(HOSTS_AT_ONCE).map(|(_, result)| result).collect()))
+}
+
 async fn follow_until(client: &Client, node: &str, task: Task, deadline: Instant) -> Answer {
     let left = deadline.saturating_duration_since(Instant::now());
     let answer = timeout(left, follow(client, node, task)).await;

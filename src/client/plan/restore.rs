@@ -45,7 +45,7 @@ pub fn backups(client: &Client, name: &Name, host: &str, now: WallTime) -> Resul
                 node: None,
                 snapshot: Some(snapshot),
                 bytes,
-                files: None,
+                ..Moment::default()
             });
         }
     }

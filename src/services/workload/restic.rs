@@ -2,9 +2,11 @@
 //!
 //! - `process`: one run of the program, and its bounds
 //! - `causes`: why a run has failed
+//! - `integrity`: the commands that verify and repair a repository
 //! - `output`: what a run prints
 
 mod causes;
+mod integrity;
 mod output;
 mod process;
 
@@ -23,7 +25,7 @@ use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use postroad_actors::ports::backup::{Repository, Snapshot};
 use postroad_cluster::{
     id::Name,
-    workload::backup::{BackupCause, BackupError, BackupResult, is_snapshot_id, location},
+    workload::backup::{BackupCause, BackupError, BackupResult, MadeBackup, is_snapshot_id, location},
 };
 use postroad_core::time::WallTime;
 use postroad_trust::SecretValue;
@@ -237,12 +239,16 @@ impl Restic {
         Box::pin(running).await.map_err(|error| not_started(&error))
     }
 
-    fn explain(&self, ended: &Ended) -> BackupError {
+    fn secrets(&self) -> Vec<String> {
         let mut secrets = vec![String::from_utf8_lossy(self.password.expose()).into_owned()];
         for value in self.variables.values() {
             secrets.extend([value.clone(), escaped(value)]);
         }
-        causes::explain(ended, &self.node, secrets)
+        secrets
+    }
+
+    fn explain(&self, ended: &Ended) -> BackupError {
+        causes::explain(ended, &self.node, self.secrets())
     }
 
     fn require_success(&self, ended: &Ended) -> Result<(), BackupError> {
@@ -303,9 +309,19 @@ impl Restic {
         taken: WallTime,
         pace: Pace,
     ) -> BackupResult {
-        let mut call = Call { directory: Some(directory), ..self.backup_call(TAG, taken, pace).with("--") };
-        call.words.extend(paths.iter().map(OsString::from));
-        self.store(&call, taken).await
+        let call = |options: &[&str]| {
+            let mut call = Call { directory: Some(directory), ..self.backup_call(TAG, taken, pace) };
+            call.words.extend(options.iter().map(OsString::from));
+            call.words.extend(paths.iter().map(OsString::from));
+            call
+        };
+        let (mut ended, mut made) = self.store(&call(&["--"]), taken).await?;
+        if !ended.has_succeeded() && ended.has_damaged_parent() {
+            // Without the previous snapshot, restic reads every file and uploads what the repository is missing.
+            (ended, made) = self.store(&call(&["--force", "--"]), taken).await?;
+        }
+        self.require_success(&ended)?;
+        made.ok_or_else(output::unreadable)
     }
 
     /// Stores a snapshot of one file at its top.
@@ -316,10 +332,13 @@ impl Restic {
             .with("--force")
             .with("--stdin")
             .with(format!("--stdin-filename={name}"));
-        self.store(&Call { input: bytes, ..call }, taken).await
+        let (ended, made) = self.store(&Call { input: bytes, ..call }, taken).await?;
+        self.require_success(&ended)?;
+        made.ok_or_else(output::unreadable)
     }
 
-    async fn store(&self, call: &Call<'_>, taken: WallTime) -> BackupResult {
+    /// Runs a backup, and removes its snapshot if that is missing some files.
+    async fn store(&self, call: &Call<'_>, taken: WallTime) -> Result<(Ended, Option<MadeBackup>), BackupError> {
         let (ended, answer) = self.run_past_stale_locks(call).await?;
         let made = output::made_backup(&answer, taken);
         if ended.outcome == Outcome::INCOMPLETE
@@ -330,8 +349,7 @@ impl Restic {
             let what = format!("restic could not read every file, nor remove that snapshot: {}", error.reason);
             return Err(failure(BackupCause::Data, &what, &format!("Remove it with restic forget {id}")));
         }
-        self.require_success(&ended)?;
-        made.ok_or_else(output::unreadable)
+        Ok((ended, made))
     }
 
     /// Uploads the contents of these absolute paths, and keeps no snapshot of them. The contents stay until a prune.

@@ -5,7 +5,7 @@ use std::{sync::Arc, time::Duration};
 
 use postroad_cluster::workload::{
     archivist::view::{Errand, ErrandState, Task},
-    backup::{BackupCause, BackupError, BackupResult},
+    backup::{BackupCause, BackupError, BackupResult, MadeBackup},
     data::{DataView, custodian::Transfer},
 };
 use postroad_copier::{Ending, Error, Staging, files::Files};
@@ -13,12 +13,8 @@ use postroad_core::time::WallTime;
 
 use super::ErrandRunner;
 use crate::{
-    ports::{
-        backup::{BackupContent, BackupStore, Repository},
-        data::DataPurpose,
-        sleep,
-    },
-    workload::{backups::expire_after, replicas::trouble},
+    ports::{backup::BackupContent, data::DataPurpose, sleep},
+    workload::{backups::OpenRepository, replicas::trouble},
 };
 
 /// The wait before a second try to make a copy. One fails whenever a replica is just starting.
@@ -26,13 +22,6 @@ const SECOND_TRY_AFTER: Duration = Duration::from_secs(5);
 
 fn of_data(error: &Error) -> BackupError {
     BackupError::new(BackupCause::Data, trouble(error).1)
-}
-
-/// A repository that was found to work.
-struct Opened {
-    store: Arc<dyn BackupStore>,
-    repository: Repository,
-    is_new: bool,
 }
 
 impl ErrandRunner {
@@ -64,12 +53,21 @@ impl ErrandRunner {
 
     /// Images do not change, so nothing is paused or copied for them.
     async fn back_up_images(&self) -> BackupResult {
-        let Opened { store, repository, .. } = self.open_repository().await?;
+        let opened = self.open_repository().await?;
+        opened.repair_if_requested().await?;
         self.announce(ErrandState::Uploading);
         let taken = self.runner.workloads.node.wall();
         let content = BackupContent { data: self.wanted(DataPurpose::Look), is_staged: false, taken };
-        let made = store.back_up(repository.clone(), content).await;
-        expire_after(&*store, repository, made).await
+        let made = opened.store.back_up(opened.repository.clone(), content).await?;
+        self.finish(&opened, made).await
+    }
+
+    /// Verifies the repository and applies the retention. This holds no lock on the files, so copies continue.
+    async fn finish(&self, opened: &OpenRepository, made: MadeBackup) -> BackupResult {
+        if opened.maintenance.is_some() {
+            self.announce(ErrandState::Checking);
+        }
+        Box::pin(opened.finish(made)).await
     }
 
     fn end_backup(&self, result: BackupResult) -> ErrandState {
@@ -81,17 +79,18 @@ impl ErrandRunner {
         ErrandState::BackedUp(result)
     }
 
-    async fn open_repository(&self) -> Result<Opened, BackupError> {
+    async fn open_repository(&self) -> Result<OpenRepository, BackupError> {
         let store = self.runner.workloads.backup_store()?;
         // The first errand comes a second after the password, whose key may still be on its way.
         self.runner.workloads.control.fetch_keys().await;
         let (repository, is_new) = self.runner.workloads.repository(&self.runner.workload)?;
         store.open(repository.clone(), is_new).await?;
-        Ok(Opened { store, repository, is_new })
+        let maintenance = self.runner.workloads.maintenance(&self.runner.workload);
+        Ok(OpenRepository { store, repository, is_new, maintenance })
     }
 
     /// Checks the repository before the workload is paused for it, and that the roots still hold the workload's data.
-    async fn prepare_data(&self) -> Result<(Opened, Option<DataView>), BackupError> {
+    async fn prepare_data(&self) -> Result<(OpenRepository, Option<DataView>), BackupError> {
         let opened = self.open_repository().await?;
         let runner = &self.runner;
         if runner.custody.state().kept.is_half_restored {
@@ -133,7 +132,8 @@ impl ErrandRunner {
         sleep(&*self.runner.workloads.node.clock, SECOND_TRY_AFTER).await;
     }
 
-    async fn back_up_staged(&self, opened: Opened) -> BackupResult {
+    async fn back_up_staged(&self, opened: OpenRepository) -> BackupResult {
+        opened.repair_if_requested().await?;
         self.announce(ErrandState::Copying);
         let mut staged = self.stage().await;
         if matches!(staged, Err(Error::Failed(_))) {
@@ -148,8 +148,8 @@ impl ErrandRunner {
         })?;
         self.announce(ErrandState::Uploading);
         let content = BackupContent { data: self.wanted(DataPurpose::Look), is_staged: true, taken };
-        let made = opened.store.back_up(opened.repository.clone(), content).await;
-        expire_after(&*opened.store, opened.repository, made).await
+        let made = opened.store.back_up(opened.repository.clone(), content).await?;
+        self.finish(&opened, made).await
     }
 
     /// Copies the data into the scratch directory, and returns the moment of that copy.
@@ -176,24 +176,25 @@ impl ErrandRunner {
         Ok(copy.map_or(taken, |copy| copy.taken))
     }
 
-    async fn back_up_in_place(&self, opened: Opened) -> BackupResult {
+    async fn back_up_in_place(&self, opened: OpenRepository) -> BackupResult {
         let open = self.runner.host.open(self.wanted(DataPurpose::Look)).await.map_err(|error| of_data(&error))?;
         // restic has the node's rights, and must not follow paths that a limited user can exchange.
         if open.is_confined {
             return self.back_up_staged(opened).await;
         }
+        opened.repair_if_requested().await?;
         self.announce(ErrandState::Uploading);
         let made = if opened.is_new {
             self.upload_first_copy(&opened, &open.files).await
         } else {
             self.upload_copy(&opened, &open.files).await
         };
-        expire_after(&*opened.store, opened.repository, made).await
+        self.finish(&opened, made?).await
     }
 
     /// A first upload may take hours, for which copies must not wait. So once the next copy is due, the files are uploaded
     /// while they change, and the backup after that has little left to upload.
-    async fn upload_first_copy(&self, opened: &Opened, files: &Arc<dyn Files>) -> BackupResult {
+    async fn upload_first_copy(&self, opened: &OpenRepository, files: &Arc<dyn Files>) -> BackupResult {
         let workloads = &self.runner.workloads;
         let copy_every = workloads.data_view(&self.runner.workload).map_or(Duration::ZERO, |view| view.copy_every);
         tokio::select! {
@@ -206,8 +207,8 @@ impl ErrandRunner {
     }
 
     /// Stores a snapshot of the standby's files. New copies wait meanwhile.
-    async fn upload_copy(&self, opened: &Opened, files: &Arc<dyn Files>) -> BackupResult {
-        let Opened { store, repository, .. } = opened;
+    async fn upload_copy(&self, opened: &OpenRepository, files: &Arc<dyn Files>) -> BackupResult {
+        let OpenRepository { store, repository, .. } = opened;
         let mut site = self.runner.lock_site().await;
         let before = site.check_files(files).await.map_err(|error| of_data(&error))?;
         let content =

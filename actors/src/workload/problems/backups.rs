@@ -18,7 +18,8 @@ pub(in crate::workload) fn find(
     collector: &mut ProblemCollector<'_>,
 ) {
     if let Some(ClusterBackups { cluster, .. }) = backups {
-        for (kind, message, hint) in [failed(cluster, None), stale(cluster, None)].into_iter().flatten() {
+        let found = [failed(cluster, None), stale(cluster, None), damaged(cluster, None)];
+        for (kind, message, hint) in found.into_iter().flatten() {
             collector.add(kind, "cluster", message, hint);
         }
     }
@@ -28,6 +29,7 @@ pub(in crate::workload) fn find(
         let found = [
             backup.and_then(|backup| failed(backup, Some(name))),
             backup.and_then(|backup| stale(backup, Some(name))),
+            backup.and_then(|backup| damaged(backup, Some(name))),
             deleted_data(workload),
             half_restored(workload),
             failed_cleanup(workload),
@@ -47,6 +49,12 @@ fn failed(backup: &BackupStatus, workload: Option<&Name>) -> Option<Finding> {
     let failure = backup.failure.as_ref()?;
     let message = format!("the backup of {} has failed on {}: {}", subject(workload), failure.node, failure.reason);
     Some((at_once(Severity::AtRisk, "BACKUP_FAILED").since(failure.ended), message, failure.remedy(workload)))
+}
+
+fn damaged(backup: &BackupStatus, workload: Option<&Name>) -> Option<Finding> {
+    let damage = backup.damage.as_ref()?;
+    let kind = at_once(Severity::AtRisk, "BACKUP_DAMAGED").since(damage.since);
+    Some((kind, damage.summary(&subject(workload)), damage.remedy(workload, backup.failure.is_some())))
 }
 
 fn stale(backup: &BackupStatus, workload: Option<&Name>) -> Option<Finding> {

@@ -3,12 +3,13 @@
 use std::time::Duration;
 
 use postroad_api::status::workload::backup::{
-    BackupFailureStatus, BackupStatus, ClusterBackups, LastBackupStatus, RunningBackupStatus,
+    BackupFailureStatus, BackupStatus, ClusterBackups, DamageStatus, LastBackupStatus, RunningBackupStatus,
 };
 use postroad_cluster::{
     id::Name,
     workload::{
         backup::{BackupLog, BackupRun, scheduler::next_due},
+        limits::VERIFY_DAYS_DEFAULT,
         record::WorkloadRecord,
     },
 };
@@ -28,6 +29,7 @@ pub(crate) fn cluster_backups(input: &StatusInput<'_>) -> Option<ClusterBackups>
     Some(ClusterBackups {
         location: settings.target.location.clone(),
         at: format!("{:02}:{:02}", minute_of_day / 60, minute_of_day % 60),
+        verify_days: settings.target.verify_days.unwrap_or(VERIFY_DAYS_DEFAULT),
         cluster: describe_log(input, &backups.cluster, settings.since, minute_of_day),
     })
 }
@@ -50,6 +52,13 @@ fn describe_log(input: &StatusInput<'_>, log: &BackupLog, since: WallTime, minut
         node: input.name(failure.node),
         ended: failure.ended,
     });
+    let damage = log.verification.damage.as_ref().map(|open| DamageStatus {
+        since: open.since,
+        reason: open.damage.reason.clone(),
+        incomplete: open.damage.incomplete.clone(),
+        corrupt_packs: open.damage.corrupt_packs.clone(),
+        is_located: open.damage.is_located,
+    });
     let without_backup = input.now.since(last.as_ref().map_or(since, |last| last.taken));
     BackupStatus {
         last,
@@ -60,6 +69,9 @@ fn describe_log(input: &StatusInput<'_>, log: &BackupLog, since: WallTime, minut
         next: Some(next_due(log, since, minute_of_day).max(input.now)),
         obstacle: None,
         host: None,
+        verified: log.verification.passed,
+        verification_skipped: log.verification.skipped.clone(),
+        damage,
     }
 }
 

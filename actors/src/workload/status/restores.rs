@@ -78,6 +78,7 @@ impl View<'_> {
             snapshot: None,
             bytes: Some(copy.bytes),
             files: Some(copy.files),
+            ..Moment::default()
         }
     }
 
@@ -151,6 +152,7 @@ impl View<'_> {
             None | Some(ErrandState::Waiting | ErrandState::Opening) => "is about to begin",
             Some(ErrandState::Copying) => "is copying the present files",
             Some(ErrandState::Uploading) => "is uploading",
+            Some(ErrandState::Checking) => "is verifying the repository",
             Some(ErrandState::HandedOver) => "has sent the standby a fresh copy",
             Some(ErrandState::Fetching) => "is getting and verifying the files",
             Some(ErrandState::Verified) => "has verified the files, and waits until nothing runs on the data",

@@ -7,7 +7,7 @@ use postroad_cluster::{
     id::Name,
     printable::printable,
     refusal::{Refusal, code},
-    workload::backup::location,
+    workload::{backup::location, limits::VERIFY_DAYS_MAX},
 };
 use postroad_core::time::WallTime;
 use serde::{Deserialize, Serialize};
@@ -35,6 +35,9 @@ pub struct BackupPage {
     pub location: Option<String>,
     /// When the nightly backups begin, as `HH:MM` in UTC.
     pub at: Option<String>,
+    /// The number of nightly checks that together read all data. Zero means that they check only the structure.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub verify_days: Option<u32>,
     /// The backups of the cluster's own state.
     pub cluster: Option<BackupStatus>,
     /// Those of each workload that has data.
@@ -59,6 +62,9 @@ pub struct BackupSet {
     /// When the nightly backups begin, in minutes after midnight UTC. By default, the present time stays.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub minute_of_day: Option<u32>,
+    /// The number of nightly checks that together read all data. By default, the current number stays.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub verify_days: Option<u32>,
 }
 
 impl BackupSet {
@@ -74,6 +80,10 @@ impl BackupSet {
         if self.minute_of_day.is_some_and(|minute| minute >= MINUTES_OF_DAY) {
             let found = "the time of the nightly backups is not a time of day";
             return Err(Refusal::new(code::BACKUP_LOCATION_INVALID, found, "Give one such as: --at 02:30"));
+        }
+        if self.verify_days.is_some_and(|days| days > VERIFY_DAYS_MAX) {
+            let found = format!("verification can be spread over at most {VERIFY_DAYS_MAX} days");
+            return Err(Refusal::new(code::BACKUP_LOCATION_INVALID, found, "Use a smaller value: --verify-days 90"));
         }
         Self::check_key(&self.key).map_err(|why| {
             let found = format!("the key of the backups cannot be used: {why}");
@@ -135,6 +145,10 @@ impl BackupSet {
 pub struct BackupRequest {
     /// By default, every workload with data or images of its own. The cluster's own state always goes along.
     pub workload: Option<String>,
+    /// Also deletes what is damaged in the workload's repository. Without a workload, only the cluster's own state is
+    /// backed up and repaired.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub repair: bool,
 }
 
 /// One backup of a workload, as its host has listed it.

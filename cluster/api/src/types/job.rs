@@ -53,6 +53,9 @@ pub enum Task {
     /// The result has a `RunningContainer` for each that no node has created.
     #[doc(hidden)]
     ListRunning,
+    /// The result has a `ListedBackup` for each backup of the cluster's own state. The host must be a control node.
+    #[doc(hidden)]
+    ListClusterBackups,
 }
 
 impl Task {
@@ -65,7 +68,7 @@ impl Task {
         match self {
             Self::Describe(_) | Self::FindImage { .. } | Self::ExportProject { .. } => Duration::from_mins(2),
             // Somebody who has lost data waits for this, and may get on with a copy instead.
-            Self::ListBackups { .. } => Duration::from_mins(1),
+            Self::ListBackups { .. } | Self::ListClusterBackups => Duration::from_mins(1),
             // It is one call to the engine, and the list of all hosts waits for it.
             Self::ListRunning => Duration::from_secs(5),
             Self::Pin { .. } | Self::Storage(_) => Duration::from_mins(30),

@@ -2,14 +2,14 @@
 
 use core::time::Duration;
 
-use postroad_core::time::WallTime;
+use postroad_core::{codec::Since, level::Level, time::WallTime};
 use serde::{Deserialize, Serialize};
 
 use crate::{
     id::{NodeId, Version},
     sealed::Sealed,
     workload::{
-        backup::{BackupResult, BackupSettings},
+        backup::{BackupResult, BackupSettings, Maintenance},
         data::DataRoot,
         record::{ProgramSpec, WorkloadRecord},
         restore::{RestoreOrder, RestoreResult},
@@ -41,6 +41,8 @@ pub struct RepositoryView {
     pub password: Sealed,
     /// Whether it has no backup yet. Otherwise a repository that is missing is a fault, and is not made anew.
     pub may_create: bool,
+    #[serde(default, with = "Since::<5>")]
+    pub maintenance: Option<Maintenance>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -136,6 +138,8 @@ pub enum ErrandState {
     Verified,
     Writing,
     Restored(RestoreResult),
+    /// The backup is stored, and restic checks the repository. Hosts report this from format level 5.
+    Checking,
 }
 
 impl KeptKind {
@@ -207,6 +211,7 @@ impl WorkloadRecord {
         &self,
         node: NodeId,
         settings: Option<&BackupSettings>,
+        level: Level,
     ) -> Option<ArchivistView> {
         let host = self.backup_host();
         let is_host = host == Some(node);
@@ -223,18 +228,19 @@ impl WorkloadRecord {
             max_pause: self.spec.data.max_pause(),
             earlier_ages: self.spec.data.earlier_ages(),
             released: released.map(|(_, taken)| *taken).collect(),
-            repository: if is_host || is_standby { self.repository_view(settings) } else { None },
+            repository: if is_host || is_standby { self.repository_view(settings, level) } else { None },
             errand: self.errand_for(node),
         })
     }
 
-    fn repository_view(&self, settings: Option<&BackupSettings>) -> Option<RepositoryView> {
+    fn repository_view(&self, settings: Option<&BackupSettings>, level: Level) -> Option<RepositoryView> {
         let target = &settings?.target;
         Some(RepositoryView {
             location: target.location.clone(),
             variables: target.variables.clone(),
             password: self.backups.password.clone()?,
             may_create: self.backups.log.last.is_none(),
+            maintenance: (level >= Level(5)).then(|| self.backups.log.maintenance(target)),
         })
     }
 

@@ -12,6 +12,7 @@ use crate::{
         backup::{
             BackupAction, BackupError, BackupLog, BackupResult, BackupRun, BackupSettings, BackupStep, BackupTarget,
             Backups, FailedBackup, LastBackup, MadeBackup, WorkloadBackups, location,
+            verification::{CheckOutcome, Verification},
         },
         limits::DATA_REASON_BYTES_MAX,
         record::{WorkloadRecord, WorkloadRecords},
@@ -30,6 +31,7 @@ pub(crate) fn apply(
     cluster: &dyn ClusterInfo,
 ) -> Result<Applied, Refusal> {
     let present = records.backups.settings.as_ref().map(|settings| settings.version);
+    let verify_days = records.backups.settings.as_ref().and_then(|settings| settings.target.verify_days);
     match action {
         BackupAction::Set(target) => set(records, entry, *target),
         BackupAction::Disable if present.is_none() => Ok(Applied::Unchanged),
@@ -37,8 +39,9 @@ pub(crate) fn apply(
             forget_all(records);
             Ok(Applied::audited("backups turned off".to_owned()))
         }
-        BackupAction::Request { .. } if present.is_none() => Err(backups_off()),
+        BackupAction::Request { .. } | BackupAction::Repair { .. } if present.is_none() => Err(backups_off()),
         BackupAction::Request { workload } => request(records, entry, workload.as_ref()),
+        BackupAction::Repair { workload } => request_repair(records, entry, workload.as_ref()),
         BackupAction::Advance { settings, .. } | BackupAction::ClusterEnded { settings, .. }
             if Some(settings) != present =>
         {
@@ -49,7 +52,7 @@ pub(crate) fn apply(
             for (name, step) in steps {
                 let Some(known) = records.workloads.get_mut(&name) else { continue };
                 let failed_before = known.backups.log.failure.is_some();
-                advance(known, entry, step);
+                advance(known, entry, step, verify_days);
                 if let Some(failure) = &known.backups.log.failure
                     && !failed_before
                 {
@@ -64,7 +67,7 @@ pub(crate) fn apply(
             })
         }
         BackupAction::ClusterEnded { version, began, node, result, .. } => {
-            note_result(&mut records.backups.cluster, entry, Try { version, began, node }, result);
+            note_result(&mut records.backups.cluster, entry, Try { version, began, node, verify_days }, result);
             Ok(Applied::Changed { audit: None })
         }
     }
@@ -90,7 +93,13 @@ fn set(records: &mut WorkloadRecords, entry: Entry, target: BackupTarget) -> Res
     }
     let audit = format!("backups go to {}", target.location);
     // The location or the key may be another, so no earlier backup counts, and missing repositories are made.
-    forget_all(records);
+    let location = target.location.trim_end_matches('/');
+    let current = records.backups.settings.as_ref();
+    if current.is_some_and(|settings| settings.target.location.trim_end_matches('/') == location) {
+        forget_runs(records);
+    } else {
+        forget_all(records);
+    }
     records.backups.settings = Some(BackupSettings { version: entry.version, since: entry.at, target });
     request_all(records, entry);
     Ok(Applied::audited(audit))
@@ -101,6 +110,31 @@ fn forget_all(records: &mut WorkloadRecords) {
     for known in records.workloads.values_mut() {
         *known.backups = WorkloadBackups::default();
     }
+}
+
+/// Like [`forget_all`], but keeps what is known about the content of the repositories. New credentials or another time
+/// of day must not close an alert.
+fn forget_runs(records: &mut WorkloadRecords) {
+    let findings = |log: &BackupLog| BackupLog {
+        verification: Verification { is_repair_requested: false, ..log.verification.clone() },
+        ..BackupLog::default()
+    };
+    records.backups.cluster = findings(&records.backups.cluster);
+    for known in records.workloads.values_mut() {
+        *known.backups = WorkloadBackups { log: findings(&known.backups.log), ..WorkloadBackups::default() };
+    }
+}
+
+fn request_repair(records: &mut WorkloadRecords, entry: Entry, workload: Option<&Name>) -> Result<Applied, Refusal> {
+    let Some(name) = workload else {
+        records.backups.cluster.requested = Some(entry.version);
+        records.backups.cluster.verification.is_repair_requested = true;
+        return Ok(Applied::audited("a repair of the cluster's backups was requested".to_owned()));
+    };
+    request(records, entry, workload)?;
+    let known = records.workloads.get_mut(name).ok_or_else(|| unknown(name))?;
+    known.backups.log.verification.is_repair_requested = true;
+    Ok(Applied::audited(format!("a repair of the backups of workload {name} was requested")))
 }
 
 fn request(records: &mut WorkloadRecords, entry: Entry, workload: Option<&Name>) -> Result<Applied, Refusal> {
@@ -127,7 +161,7 @@ fn request_all(records: &mut WorkloadRecords, entry: Entry) {
     }
 }
 
-fn advance(known: &mut WorkloadRecord, entry: Entry, step: BackupStep) {
+fn advance(known: &mut WorkloadRecord, entry: Entry, step: BackupStep, verify_days: Option<u32>) {
     let host = known.host_for_backup();
     let standby = known.ownership.as_ref().and_then(|ownership| ownership.standby);
     let backups = &mut *known.backups;
@@ -147,7 +181,7 @@ fn advance(known: &mut WorkloadRecord, entry: Entry, step: BackupStep) {
             }
         }
         (BackupStep::Ended { run: id, result }, Some(run)) if run.id == id => {
-            let ended = Try { version: run.id, began: run.began, node: run.node() };
+            let ended = Try { version: run.id, began: run.began, node: run.node(), verify_days };
             backups.run = None;
             note_result(&mut backups.log, entry, ended, result);
         }
@@ -162,14 +196,23 @@ struct Try {
     version: Version,
     began: WallTime,
     node: NodeId,
+    verify_days: Option<u32>,
 }
 
 /// Keeps what a host has reported, within bounds. Its clock cannot make a backup look newer than its end.
 fn note_result(log: &mut BackupLog, entry: Entry, ended: Try, result: BackupResult) {
-    let Try { version, began, node } = ended;
+    let Try { version, began, node, verify_days } = ended;
     if log.requested.is_some_and(|requested| requested <= version) {
         log.requested = None;
+        log.verification.is_repair_requested = false;
     }
+    let result = result.and_then(|mut made| {
+        let Some(check) = made.check.take() else { return Ok(made) };
+        let is_incomplete = matches!(&*check, CheckOutcome::Damaged(damage) if damage.includes(&made.snapshot));
+        log.verification.record(*check, entry.at, verify_days);
+        // As a failure it is retried soon, and the retry uploads the missing data.
+        if is_incomplete { Err(BackupError::incomplete()) } else { Ok(made) }
+    });
     match result {
         Ok(made) => {
             let made = MadeBackup {
@@ -211,5 +254,6 @@ pub(super) fn wait_for_next_night(records: &mut WorkloadRecords, entry: Entry) {
         known.backups.run = None;
         known.backups.log.requested = None;
         known.backups.log.failure = None;
+        known.backups.log.verification.is_repair_requested = false;
     }
 }

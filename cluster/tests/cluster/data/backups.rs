@@ -24,7 +24,13 @@ fn sealed() -> Sealed {
 }
 
 pub(super) fn set(location: &str, minute_of_day: u32) -> WorkloadAction {
-    let target = BackupTarget { location: location.to_owned(), variables: sealed(), key: sealed(), minute_of_day };
+    let target = BackupTarget {
+        location: location.to_owned(),
+        variables: sealed(),
+        key: sealed(),
+        minute_of_day,
+        verify_days: None,
+    };
     WorkloadAction::Backup(BackupAction::Set(Box::new(target)))
 }
 

@@ -35,12 +35,25 @@ fn sealed(key: u8) -> Sealed {
 }
 
 fn target() -> BackupTarget {
-    BackupTarget { location: "/mnt/backups".to_owned(), variables: sealed(1), key: sealed(2), minute_of_day: 120 }
+    BackupTarget {
+        location: "/mnt/backups".to_owned(),
+        variables: sealed(1),
+        key: sealed(2),
+        minute_of_day: 120,
+        verify_days: None,
+    }
 }
 
 fn made() -> MadeBackup {
     let warning = Some("old backups were not removed".to_owned());
-    MadeBackup { snapshot: "0123abcd".to_owned(), taken: TAKEN, bytes: 9, added_bytes: 3, warning }
+    MadeBackup {
+        snapshot: "0123abcd".to_owned(),
+        taken: TAKEN,
+        bytes: 9,
+        added_bytes: 3,
+        warning,
+        ..MadeBackup::default()
+    }
 }
 
 fn error() -> BackupError {
@@ -98,6 +111,7 @@ fn records() -> WorkloadRecords {
         requested: Some(Version(9)),
         last: Some(LastBackup { began: TAKEN, ended: TAKEN, node: NodeId(1), made: made() }),
         failure: Some(FailedBackup { ended: TAKEN, node: NodeId(1), count: 2, error: error() }),
+        ..BackupLog::default()
     };
     let settings = Some(BackupSettings { version: Version(5), since: TAKEN, target: target() });
     let last = LastOwner { added: Version(3), node: NodeId(2), outdated: [NodeId(3)].into(), roots: vec![root()] };
@@ -116,6 +130,7 @@ fn view() -> WorkloadView {
         variables: sealed(1),
         password: sealed(3),
         may_create: true,
+        maintenance: None,
     };
     let archivist = ArchivistView {
         added: Version(3),

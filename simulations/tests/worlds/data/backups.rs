@@ -32,7 +32,7 @@ pub(crate) async fn set_backups(world: &World, minute_of_day: u32) {
     let control = world.control().expect("a control node runs").control();
     let variables = secrets::seal(control, &SecretValue::new(b"{}".to_vec())).await.unwrap();
     let key = secrets::seal(control, &SecretValue::new(vec![b'k'; 32])).await.unwrap();
-    let target = BackupTarget { location: "/mnt/backups".to_owned(), variables, key, minute_of_day };
+    let target = BackupTarget { location: "/mnt/backups".to_owned(), variables, key, minute_of_day, verify_days: None };
     change(world, WorkloadAction::Backup(BackupAction::Set(Box::new(target)))).await;
 }
 
@@ -168,5 +168,55 @@ fn a_backup_whose_files_have_changed_under_it_is_not_kept() {
         shop.harm(B, Harm::FileEdited);
         shop.until("it fails", 60, |shop| shop.backup_failure() == Some(BackupCause::Data)).await;
         assert_eq!(shop.world.data.backups(Some(&name())).len(), 1);
+    });
+}
+
+#[test]
+fn a_lost_pack_fails_the_backup_and_only_a_repair_deletes_the_damaged_ones() {
+    run(|| async {
+        let mut shop = Shop::on_one_host(5_507).await;
+        let incomplete = |shop: &Shop| -> Vec<bool> {
+            shop.world.data.backups(Some(&name())).iter().map(|backup| backup.is_incomplete).collect()
+        };
+        shop.set_backups(LATE).await;
+        shop.await_backup().await;
+        let first = shop.backup_log();
+        assert!(first.verification.passed.is_some());
+
+        shop.world.data.lose_pack(Some(&name()));
+        shop.request_backup().await;
+        shop.until("the backup fails", 90, |shop| shop.backup_failure().is_some()).await;
+        assert_eq!(shop.backup_log().last, first.last);
+
+        shop.request_backup().await;
+        shop.await_backup().await;
+        assert_eq!(incomplete(&shop), [true, true, false]);
+        assert_eq!(shop.backup_log().verification.damage.unwrap().damage.incomplete.len(), 2);
+
+        change(&shop.world, WorkloadAction::Backup(BackupAction::Repair { workload: Some(name()) })).await;
+        shop.await_backup().await;
+        assert_eq!(incomplete(&shop), [false, false]);
+        let verification = shop.backup_log().verification;
+        assert!(verification.damage.is_none() && !verification.is_repair_requested, "{verification:?}");
+    });
+}
+
+#[test]
+fn copies_continue_during_a_check_and_a_check_that_cannot_run_fails_no_backup() {
+    run(|| async {
+        let mut shop = Shop::new(5_508).await;
+        shop.world.data.fail_checks(Some(BackupCause::Locked));
+        shop.set_backups(LATE).await;
+        let is_checking =
+            |shop: &Shop| shop.archivist(B).errand.is_some_and(|errand| errand.state == ErrandState::Checking);
+        let newest_copy = |shop: &Shop| shop.archivist(B).copies.last().map(|copy| copy.taken);
+        shop.until("the check starts", 90, is_checking).await;
+        let before = newest_copy(&shop);
+        shop.until("a copy arrives", 14, |shop| newest_copy(shop) > before).await;
+        assert!(is_checking(&shop));
+
+        shop.await_backup().await;
+        let verification = shop.backup_log().verification;
+        assert!(verification.skipped.is_some() && verification.passed.is_none(), "{verification:?}");
     });
 }

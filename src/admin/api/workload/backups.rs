@@ -51,10 +51,14 @@ impl ApiState {
         wanted.check()?;
         let (state, _) = self.state().await?;
         state.check_level(Level(4))?;
-        let BackupSet { location, key, variables, minute_of_day } = wanted;
+        let BackupSet { location, key, variables, minute_of_day, verify_days } = wanted;
+        if verify_days.is_some() {
+            state.check_level(Level(5))?;
+        }
         let present = state.workloads.backups.settings.as_ref().map(|settings| &settings.target);
         let present_minute = present.map(|target| target.minute_of_day);
         let minute_of_day = minute_of_day.or(present_minute).unwrap_or(DEFAULT_MINUTE_OF_DAY);
+        let verify_days = verify_days.or(present.and_then(|target| target.verify_days));
         // The credentials of one storage must not be sent to another.
         let at_location =
             present.filter(|target| target.location.trim_end_matches('/') == location.trim_end_matches('/'));
@@ -62,7 +66,7 @@ impl ApiState {
         let key = SecretValue::new(key.into_bytes());
 
         let is_same = match at_location {
-            Some(target) if target.minute_of_day == minute_of_day => {
+            Some(target) if target.minute_of_day == minute_of_day && target.verify_days == verify_days => {
                 secrets::holds(self.control(), &target.key, &key).await
                     && secrets::holds(self.control(), &target.variables, &variables).await
             }
@@ -80,7 +84,8 @@ impl ApiState {
         }
         let variables = secrets::seal(self.control(), &variables).await?;
         let key = secrets::seal(self.control(), &key).await?;
-        self.change_backups(BackupAction::Set(Box::new(BackupTarget { location, variables, key, minute_of_day }))).await
+        let target = BackupTarget { location, variables, key, minute_of_day, verify_days };
+        self.change_backups(BackupAction::Set(Box::new(target))).await
     }
 
     pub(super) async fn backups_run(&self, call: &ApiRequest) -> ApiResult {
@@ -91,6 +96,10 @@ impl ApiState {
             Some(text) => Some(find(&state, text)?.0.clone()),
             None => None,
         };
+        if wanted.repair {
+            state.check_level(Level(5))?;
+            return self.change_backups(BackupAction::Repair { workload }).await;
+        }
         self.change_backups(BackupAction::Request { workload }).await
     }
 
@@ -152,9 +161,10 @@ impl ApiState {
         let Status { now, workloads, backups, .. } = self.status().await.into_inner();
         let mut page = BackupPage { now, as_of: state.version.0, entry, ..BackupPage::default() };
         if let Some(backups) = backups {
-            let ClusterBackups { location, at, cluster } = *backups;
+            let ClusterBackups { location, at, verify_days, cluster } = *backups;
             page.location = Some(location);
             page.at = Some(at);
+            page.verify_days = Some(verify_days);
             page.cluster = Some(cluster);
         }
         for workload in workloads {

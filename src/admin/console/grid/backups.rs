@@ -48,6 +48,7 @@ pub(in crate::console) fn moments(workload: &WorkloadStatus, now: WallTime) -> G
         age_seconds: last.age_seconds,
         kind: MomentKind::Backup,
         bytes: Some(last.bytes),
+        is_damaged: workload.backup.as_ref().is_some_and(|backup| backup.is_damaged(&last.snapshot)),
         ..Moment::default()
     });
     let restore = |moment: &Moment| {
@@ -106,6 +107,9 @@ fn remarks(workload: &WorkloadStatus) -> Vec<Cell> {
     if let Some(failure) = workload.backup.as_ref().and_then(|backup| backup.failure.as_ref()) {
         let line = format!("{name}: its backup has failed on {}: {}", failure.node, failure.reason);
         lines.push(cell(line).style(CellStyle::Warn));
+    }
+    if let Some(damage) = workload.backup.as_ref().and_then(|backup| backup.damage.as_ref()) {
+        lines.push(cell(damage.summary(name.as_str())).style(CellStyle::Warn));
     }
     for copy in workload.held_copies() {
         let line = format!("{name}: a {} is held until: postroad workload data {name} --release", copy.summary());

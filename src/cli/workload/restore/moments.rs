@@ -56,15 +56,18 @@ impl<'a> Moments<'a> {
 
     /// Asks the host of the data for the backups, if they are on.
     pub(super) fn add_backups(&mut self, client: &Client, host: &str) {
-        if self.status.backup.is_none() {
-            return;
-        }
+        let Some(status) = &self.status.backup else { return };
         if self.status.silent_hosts.iter().any(|silent| silent == host) {
             self.backups_failure = Some(format!("{host}, which would list them, does not answer"));
             return;
         }
         match restore::backups(client, &self.status.name, host, now()) {
-            Ok(backups) => self.all.extend(backups),
+            Ok(backups) => {
+                for mut backup in backups {
+                    backup.is_damaged = status.is_damaged(&backup.id);
+                    self.all.push(backup);
+                }
+            }
             Err(failure) => self.backups_failure = Some(failure.message),
         }
         restore::sort(&mut self.all);
@@ -80,6 +83,9 @@ impl<'a> Moments<'a> {
         }
         if let Some(failure) = &self.backups_failure {
             warnings.push(format!("the backups could not be listed, and are left out: {failure}"));
+        }
+        if let Some(damage) = self.status.backup.as_ref().and_then(|backup| backup.damage.as_ref()) {
+            warnings.push(damage.summary(self.status.name.as_str()));
         }
         warnings
     }
@@ -137,9 +143,11 @@ impl<'a> Moments<'a> {
     }
 
     /// The files that a restore has replaced are what the operator wanted to get away from, so a time never means them.
+    /// It never means a damaged backup either.
     fn latest_until(&self, time: Option<WallTime>) -> Result<&Moment, Failure> {
         let name = &self.status.name;
-        let timed: Vec<&Moment> = self.all.iter().filter(|moment| moment.kind != MomentKind::BeforeRestore).collect();
+        let is_eligible = |moment: &&Moment| moment.kind != MomentKind::BeforeRestore && !moment.is_damaged;
+        let timed: Vec<&Moment> = self.all.iter().filter(is_eligible).collect();
         if let Some(chosen) = timed.iter().copied().find(|moment| time.is_none_or(|time| moment.taken <= time)) {
             self.check_no_backup_is_closer(chosen)?;
             return Ok(chosen);
@@ -247,6 +255,15 @@ mod tests {
         let failure = moments.choose(&at(0)).unwrap_err();
         assert!(failure.message.contains("the oldest is the backup of 1970-01-01 00:00:10 UTC"), "{failure}");
         assert!(failure.hint.unwrap().ends_with("postroad workload restore shop --at cccccccc"));
+    }
+
+    #[test]
+    fn a_damaged_backup_is_chosen_only_by_its_id() {
+        let status = status(&json!({ "kept_copies": [] }));
+        let mut moments = Moments::of_copies(&status);
+        moments.all = vec![Moment { is_damaged: true, ..backup("bbbbbbbb22", 30_000) }, backup("cccccccc33", 10_000)];
+        assert_eq!(chosen(&moments, &When::Latest), "cccccccc");
+        assert_eq!(chosen(&moments, &When::Id("bbbbbbbb".to_owned())), "bbbbbbbb");
     }
 
     #[test]

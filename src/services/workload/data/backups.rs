@@ -16,7 +16,10 @@ use postroad_actors::ports::{
     data::WantedData,
 };
 use postroad_api::types::recovery::BackupDocument;
-use postroad_cluster::workload::backup::{BackupCause, BackupError, BackupResult, MadeBackup};
+use postroad_cluster::workload::backup::{
+    BackupCause, BackupError, BackupResult, MadeBackup,
+    verification::{Damage, DataPart},
+};
 use postroad_copier::files::Files;
 use postroad_core::time::Entropy as _;
 use postroad_host::system::entropy::SystemEntropy;
@@ -99,6 +102,14 @@ impl SystemData {
         Ok(restic)
     }
 
+    /// restic for a call that locks the repository exclusively. The workload's next backup waits until the process of a
+    /// cancelled call has removed its lock.
+    async fn exclusive_restic(&self, repository: &Repository) -> Result<Restic, BackupError> {
+        let restic = self.restic(repository, Purpose::Write).await?;
+        let Some(workload) = &repository.workload else { return Ok(restic) };
+        Ok(restic.holding(self.scratches.take(workload).await.turn))
+    }
+
     async fn open_repository(&self, repository: &Repository, may_create: bool) -> Result<(), BackupError> {
         let restic = self.restic(repository, Purpose::Write).await?;
         match restic.check().await {
@@ -175,9 +186,29 @@ impl BackupStore for SystemData {
     fn expire(&self, repository: Repository) -> BackupFuture<()> {
         let this = self.clone();
         Box::pin(async move {
-            let restic = this.restic(&repository, Purpose::Write).await?;
+            let restic = this.exclusive_restic(&repository).await?;
             restic.expire().await
         })
+    }
+
+    fn check(&self, repository: Repository, part: Option<DataPart>) -> BackupFuture<Option<Damage>> {
+        let this = self.clone();
+        Box::pin(async move { this.exclusive_restic(&repository).await?.verify(part).await })
+    }
+
+    fn rebuild_index(&self, repository: Repository) -> BackupFuture<()> {
+        let this = self.clone();
+        Box::pin(async move { this.exclusive_restic(&repository).await?.rebuild_index().await })
+    }
+
+    fn repair_packs(&self, repository: Repository, packs: Vec<String>) -> BackupFuture<()> {
+        let this = self.clone();
+        Box::pin(async move { this.exclusive_restic(&repository).await?.repair_packs(&packs).await })
+    }
+
+    fn is_complete(&self, repository: Repository, snapshot: String) -> BackupFuture<bool> {
+        let this = self.clone();
+        Box::pin(async move { this.restic(&repository, Purpose::Read).await?.is_complete(&snapshot).await })
     }
 
     fn snapshots(&self, repository: Repository) -> BackupFuture<Vec<Snapshot>> {

@@ -53,6 +53,12 @@ impl Ended {
         self.outcome == Outcome::Exited(0) && !self.has_left_snapshot()
     }
 
+    /// Whether a backup found that the previous snapshot refers to data which the repository has lost.
+    pub(super) fn has_damaged_parent(&self) -> bool {
+        let phrases = ["not found in the repository index", "the repository could be damaged"];
+        self.errors.iter().any(|line| phrases.iter().any(|phrase| line.contains(phrase)))
+    }
+
     fn has_left_snapshot(&self) -> bool {
         self.errors.iter().any(|line| line.contains("unable to remove ") && line.contains("snapshot/"))
     }
@@ -181,13 +187,25 @@ pub(super) fn is_retry(line: &str) -> bool {
     line.contains(RETRY) && !line.starts_with("Remove(<lock/")
 }
 
+/// Whether a line only reports a retry, or its success.
+pub(super) fn is_about_retry(line: &str) -> bool {
+    line.contains(RETRY) || line.contains(" operation successful after ")
+}
+
+/// Whether a line reports that the storage or the repository could not be used at all.
+pub(super) fn is_about_access(line: &str) -> bool {
+    recognize(line).is_some_and(|known| known.cause != BackupCause::Other)
+}
+
 pub(super) fn is_about_opening(line: &str) -> bool {
     line.contains("<config/") || line.contains("unable to open config file")
 }
 
 /// Whether restic will repeat a request that can only fail again.
 pub(super) fn is_retry_in_vain(line: &str) -> bool {
-    is_retry(line) && recognize(line).is_some_and(|known| known.cause != BackupCause::Unreachable)
+    // Before 0.17, restic tries for most of a minute to read each pack file that is gone.
+    let is_pack_missing = line.starts_with("Load(<data/") && ABSENT.phrases.iter().any(|phrase| line.contains(phrase));
+    is_retry(line) && (is_pack_missing || recognize(line).is_some_and(|known| known.cause != BackupCause::Unreachable))
 }
 
 fn recognize(line: &str) -> Option<&'static Known> {
@@ -200,7 +218,7 @@ fn recognize(line: &str) -> Option<&'static Known> {
 }
 
 /// The words of a line, which new releases wrap in JSON. Old ones name a file that they cannot read, but no reason.
-fn words(line: &str) -> String {
+pub(super) fn words(line: &str) -> String {
     let json: Value = serde_json::from_str(line).unwrap_or_default();
     let text = json["message"].as_str().or(json["error"]["message"].as_str()).or(json["item"].as_str());
     text.unwrap_or(line).trim().replace('\n', "; ")
@@ -223,11 +241,20 @@ fn shown(line: &str, secrets: &[String]) -> String {
     text
 }
 
-/// `node` is the node's data directory, where restic has its cache and writes a download.
-pub(super) fn explain(ended: &Ended, node: &Path, mut secrets: Vec<String>) -> BackupError {
+/// The secrets to hide, the longest first, because one may be a part of another.
+fn to_hide(mut secrets: Vec<String>) -> Vec<String> {
     secrets.retain(|secret| secret.len() >= SECRET_BYTES_MIN);
-    // One may be a part of another.
     secrets.stable_sort_by_key(|secret| Reverse(secret.len()));
+    secrets
+}
+
+pub(super) fn redacted(line: &str, secrets: Vec<String>) -> String {
+    shown(line, &to_hide(secrets))
+}
+
+/// `node` is the node's data directory, where restic has its cache and writes a download.
+pub(super) fn explain(ended: &Ended, node: &Path, secrets: Vec<String>) -> BackupError {
+    let secrets = to_hide(secrets);
     let lines: Vec<String> = ended.errors.iter().map(|line| words(line)).filter(|line| !line.is_empty()).collect();
     let quote = |what: &str, line: Option<&String>| match line {
         Some(line) => format!("{what}: {}", shown(line, &secrets)),

@@ -70,7 +70,7 @@ pub(super) fn made_backup(answer: &[u8], taken: WallTime) -> Option<MadeBackup> 
         taken,
         bytes: summary.total_bytes_processed,
         added_bytes: summary.data_added_packed.unwrap_or(summary.data_added),
-        warning: None,
+        ..MadeBackup::default()
     })
 }
 

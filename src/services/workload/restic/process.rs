@@ -33,8 +33,9 @@ const RETRIES_MAX: u32 = 4;
 const OUTPUT_LINE_BYTES_MAX: u64 = 16 << 20;
 const ERROR_LINE_BYTES_MAX: u64 = 16 << 10;
 
-/// How many of the last lines of errors are kept.
-const ERROR_LINES_MAX: usize = 32;
+/// How many lines of errors are kept: the first few, in which a check reports the cause, and the last.
+const ERROR_LINES_MAX: usize = 64;
+const FIRST_ERROR_LINES: usize = 16;
 
 /// How far a call in the background yields the processor. The kernel derives its priority for the disks from that.
 const NICENESS: i32 = 10;
@@ -158,7 +159,7 @@ async fn converse(
             }
             let is_hopeless = retries >= RETRIES_MAX || causes::is_retry_in_vain(&line);
             if errors.len() == ERROR_LINES_MAX {
-                errors.pop_front();
+                errors.remove(FIRST_ERROR_LINES);
             }
             errors.push_back(line);
             if is_hopeless {

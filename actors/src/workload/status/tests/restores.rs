@@ -169,8 +169,13 @@ fn a_restore_that_was_cancelled_after_its_last_write_counts_as_done() {
 fn with_backups(hours: u64) -> ClusterState {
     let mut state = with_standby();
     let sealed = Sealed { key: SecretKeyId(1), ciphertext: Ciphertext::default() };
-    let target =
-        BackupTarget { location: "/mnt".to_owned(), variables: sealed.clone(), key: sealed, minute_of_day: 120 };
+    let target = BackupTarget {
+        location: "/mnt".to_owned(),
+        variables: sealed.clone(),
+        key: sealed,
+        minute_of_day: 120,
+        verify_days: None,
+    };
     let since = WallTime(NOW.0 - hours * HOUR_MS);
     state.workloads.backups.settings = Some(BackupSettings { version: Version(2), since, target });
     state

@@ -2,7 +2,10 @@
 
 use std::time::Duration;
 
-use postroad_cluster::{id::Name, workload::backup::BackupCause};
+use postroad_cluster::{
+    id::Name,
+    workload::backup::{BackupCause, is_same_snapshot},
+};
 use postroad_core::time::WallTime;
 use serde::{Deserialize, Serialize};
 
@@ -15,6 +18,8 @@ pub struct ClusterBackups {
     pub location: String,
     /// When the nightly backups begin, as `HH:MM` in UTC.
     pub at: String,
+    /// The number of nightly checks that together read all data. Zero means that they check only the structure.
+    pub verify_days: u32,
     pub cluster: BackupStatus,
 }
 
@@ -37,6 +42,26 @@ pub struct BackupStatus {
     pub obstacle: Option<String>,
     /// The node that lists, begins and restores the backups of a workload.
     pub host: Option<String>,
+    /// When `restic check` last passed.
+    pub verified: Option<WallTime>,
+    /// Why the check after the last backup could not run.
+    pub verification_skipped: Option<String>,
+    /// What a check found. It stays until a check passes.
+    pub damage: Option<DamageStatus>,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct DamageStatus {
+    pub since: WallTime,
+    /// restic's first error.
+    pub reason: String,
+    /// restic's ids of the snapshots that cannot be restored.
+    pub incomplete: Vec<String>,
+    /// The pack files whose content is wrong.
+    pub corrupt_packs: Vec<String>,
+    /// Whether the snapshots that `incomplete` does not list can be restored.
+    pub is_located: bool,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -120,12 +145,46 @@ impl LastBackupStatus {
 }
 
 impl BackupStatus {
+    /// Whether a check found that this snapshot cannot be restored.
+    #[must_use]
+    pub fn is_damaged(&self, snapshot: &str) -> bool {
+        let mut incomplete = self.damage.iter().flat_map(|damage| &damage.incomplete);
+        incomplete.any(|damaged| is_same_snapshot(damaged, snapshot))
+    }
+
     /// The age of the last backup, in a few words.
     #[must_use]
     pub fn summary(&self) -> String {
         match &self.last {
+            Some(last) if self.damage.is_some() => format!("backed up {} ago, to a damaged repository", last.age()),
             Some(last) => format!("backed up {} ago", last.age()),
             None => "not backed up yet".to_owned(),
+        }
+    }
+}
+
+impl DamageStatus {
+    /// The effect and its cause. `subject` is `the cluster` or `workload NAME`.
+    #[must_use]
+    pub fn summary(&self, subject: &str) -> String {
+        let effect = if !self.is_located {
+            format!("any backup of {subject} may be incomplete")
+        } else if self.incomplete.is_empty() {
+            format!("the backups of {subject} were damaged, but all are complete after a rebuild of the index")
+        } else {
+            format!("{} of {subject} cannot be restored", format::plural(self.incomplete.len() as u64, "backup"))
+        };
+        format!("{effect}. restic check reported: {}", self.reason)
+    }
+
+    /// What to do. A plain backup comes first where it may help, because it deletes nothing.
+    #[must_use]
+    pub fn remedy(&self, workload: Option<&Name>, has_last_try_failed: bool) -> String {
+        let name = workload.map(|name| format!(" {name}")).unwrap_or_default();
+        if self.is_located && (has_last_try_failed || self.incomplete.is_empty()) {
+            format!("Upload what is missing, and verify again: postroad backups run{name}")
+        } else {
+            format!("Make a complete backup, and delete the damaged ones: postroad backups repair{name}")
         }
     }
 }

@@ -23,6 +23,9 @@ pub struct Moment {
     pub snapshot: Option<String>,
     pub bytes: Option<u64>,
     pub files: Option<u64>,
+    /// Whether a check found that this backup cannot be restored.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_damaged: bool,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -139,6 +142,7 @@ impl Moment {
     pub fn summary(&self) -> String {
         match &self.node {
             Some(node) => format!("{} on {node}", self.kind.as_str()),
+            None if self.is_damaged => format!("damaged {}", self.kind.as_str()),
             None => self.kind.as_str().to_owned(),
         }
     }

@@ -1,0 +1,135 @@
+//! The steps around each upload: a repair before it, and the check and the retention after it.
+
+use std::sync::Arc;
+
+use postroad_cluster::workload::backup::{
+    BackupCause, BackupError, BackupResult, MadeBackup, Maintenance, is_same_snapshot,
+    verification::{CheckOutcome, Damage, DataPart},
+};
+
+use crate::ports::backup::{BackupStore, Repository};
+
+const DAY_MS: u64 = 24 * 3_600_000;
+
+/// A repository that was found to work.
+pub(in crate::workload) struct OpenRepository {
+    pub(in crate::workload) store: Arc<dyn BackupStore>,
+    pub(in crate::workload) repository: Repository,
+    pub(in crate::workload) is_new: bool,
+    /// `None` below format level 5, where the log cannot store the result of a check.
+    pub(in crate::workload) maintenance: Option<Maintenance>,
+}
+
+fn add_warning(made: &mut MadeBackup, warning: &str) {
+    made.warning = Some(match made.warning.take() {
+        Some(earlier) => format!("{earlier}; {warning}"),
+        None => warning.to_owned(),
+    });
+}
+
+impl OpenRepository {
+    /// Runs the first half of a requested repair. It comes before the upload, which then replaces what was lost.
+    pub(in crate::workload) async fn repair_if_requested(&self) -> Result<(), BackupError> {
+        if !self.is_repair_requested() {
+            return Ok(());
+        }
+        self.store.rebuild_index(self.repository.clone()).await?;
+        if self.maintenance.as_ref().is_some_and(|maintenance| maintenance.is_corrupt)
+            && let Some(damage) = self.store.check(self.repository.clone(), Some(DataPart::ALL)).await?
+        {
+            self.store.repair_packs(self.repository.clone(), damage.corrupt_packs).await?;
+        }
+        Ok(())
+    }
+
+    fn is_repair_requested(&self) -> bool {
+        self.maintenance.as_ref().is_some_and(|maintenance| maintenance.is_repair_requested)
+    }
+
+    /// Checks the repository after an upload, and then removes old snapshots.
+    pub(in crate::workload) async fn finish(&self, mut made: MadeBackup) -> BackupResult {
+        let part = match &self.maintenance {
+            Some(maintenance) => maintenance.part,
+            None => DataPart::in_rotation(made.taken.0 / DAY_MS, None),
+        };
+        let outcome = self.verify(&made.snapshot, part).await;
+        // In a damaged repository, an old snapshot may be the only intact one. A failure is only a warning, because the
+        // storage may be set up to forbid deletions.
+        if !matches!(outcome, CheckOutcome::Damaged(_))
+            && let Err(error) = self.expire(&mut made).await
+        {
+            add_warning(&mut made, &format!("old backups were not removed: {}", error.reason));
+        }
+        if self.maintenance.is_some() {
+            made.check = Some(Box::new(outcome));
+            return Ok(made);
+        }
+        match outcome {
+            CheckOutcome::Passed => {}
+            CheckOutcome::Skipped(reason) => add_warning(&mut made, &format!("the check could not run: {reason}")),
+            CheckOutcome::Damaged(damage) if damage.includes(&made.snapshot) => return Err(BackupError::incomplete()),
+            CheckOutcome::Damaged(damage) if damage.is_located => {
+                add_warning(&mut made, &format!("the check found damage in older backups: {}", damage.reason));
+            }
+            CheckOutcome::Damaged(damage) => {
+                let reason = format!("the repository is damaged: {}", damage.reason);
+                return Err(BackupError::new(BackupCause::Other, reason));
+            }
+        }
+        Ok(made)
+    }
+
+    async fn expire(&self, made: &mut MadeBackup) -> Result<(), BackupError> {
+        let snapshots = self.store.snapshots(self.repository.clone()).await?;
+        if let Some(last) = self.maintenance.as_ref().and_then(|maintenance| maintenance.last.as_ref())
+            && !self.is_repair_requested()
+            && !snapshots.iter().any(|snapshot| is_same_snapshot(&snapshot.id, last))
+        {
+            add_warning(made, "the previous backup was missing: something other than Postroad deleted it");
+        }
+        self.store.expire(self.repository.clone()).await
+    }
+
+    /// Checks the repository. With a requested repair, it deletes the snapshots that the upload did not make complete.
+    async fn verify(&self, newest: &str, part: Option<DataPart>) -> CheckOutcome {
+        let mut damage = match self.check(part).await {
+            CheckOutcome::Damaged(damage) => damage,
+            outcome => return outcome,
+        };
+        // Nothing is deleted unless the new backup is known to be complete.
+        if !self.is_repair_requested() || !damage.is_located || damage.includes(newest) {
+            return CheckOutcome::Damaged(damage);
+        }
+        for snapshot in damage.incomplete.clone() {
+            if let Err(error) = self.store.forget(self.repository.clone(), snapshot).await {
+                damage.reason = format!("the repair failed: {}", error.reason);
+                return CheckOutcome::Damaged(damage);
+            }
+        }
+        self.check(part).await
+    }
+
+    async fn check(&self, part: Option<DataPart>) -> CheckOutcome {
+        let mut damage = match self.store.check(self.repository.clone(), part).await {
+            Ok(None) => return CheckOutcome::Passed,
+            Ok(Some(damage)) => damage,
+            Err(error) => return CheckOutcome::Skipped(error.reason),
+        };
+        if let Err(error) = self.locate(&mut damage).await {
+            damage.is_located = false;
+            tracing::warn!(reason = error.reason, "could not find out which backups are damaged");
+        }
+        CheckOutcome::Damaged(damage)
+    }
+
+    /// Finds the incomplete snapshots. Rebuilding the index deletes no data, so it needs no confirmation.
+    async fn locate(&self, damage: &mut Damage) -> Result<(), BackupError> {
+        self.store.rebuild_index(self.repository.clone()).await?;
+        for snapshot in self.store.snapshots(self.repository.clone()).await?.into_iter().rev() {
+            if !self.store.is_complete(self.repository.clone(), snapshot.id.clone()).await? {
+                damage.incomplete.push(snapshot.id);
+            }
+        }
+        Ok(())
+    }
+}

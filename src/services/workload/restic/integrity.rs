@@ -1,0 +1,190 @@
+//! restic's commands that verify and repair a repository.
+
+use postroad_cluster::{
+    printable::shortened,
+    workload::backup::{
+        BackupCause, BackupError, is_same_snapshot, is_snapshot_id,
+        verification::{Damage, DataPart},
+    },
+};
+
+use super::{
+    Call, Pace, Restic,
+    causes::{self, Ended, Outcome, failure},
+    checked_id,
+    output::Release,
+};
+
+/// The first version with `repair index`, which replaces `rebuild-index`.
+const REPAIRS_INDEX: Release = Release(0, 16, 0);
+
+/// The first version in which `repair packs` needs no feature flag.
+const REPAIRS_PACKS: Release = Release(0, 17, 0);
+
+/// The most of restic's first error that is quoted. The alert's own words have to fit next to it.
+const QUOTE_BYTES_MAX: usize = 240;
+
+/// restic's errors for data that is missing or wrong, in lower case like the next two.
+const DAMAGE: &[&str] = &[
+    "repository contains errors",
+    "loadindex returned errors",
+    ": does not exist",
+    "ciphertext verification failed",
+    "invalid data returned",
+    "not found in repository",
+    "> not found",
+];
+
+/// Its errors for a pack file that has the wrong content. The first id in such a line is that of the file.
+const CORRUPT_PACK: &[&str] = &["pack id does not match", "unexpected pack id", " errors: ["];
+
+/// Its errors for wrong content that name no pack file.
+const CORRUPT_DATA: &[&str] =
+    &["ciphertext verification failed", "invalid data returned", "invalid hash", "wrong data"];
+
+fn has_any(line: &str, phrases: &[&str]) -> bool {
+    let line = line.to_lowercase();
+    phrases.iter().any(|phrase| line.contains(phrase))
+}
+
+/// The lines in which restic reports an error that it did not overcome by retrying.
+fn final_errors(ended: &Ended) -> Vec<String> {
+    let lines = ended.errors.iter().filter(|line| !causes::is_about_retry(line));
+    lines.map(|line| causes::words(line)).filter(|line| !line.is_empty()).collect()
+}
+
+/// Whether a run failed because of the repository's content. restic also reports "repository contains errors" when the
+/// storage goes down during a check.
+fn shows_damage(ended: &Ended) -> bool {
+    let lines = final_errors(ended);
+    matches!(ended.outcome, Outcome::Exited(_) | Outcome::GivenUp)
+        && lines.iter().any(|line| has_any(line, DAMAGE))
+        && !lines.iter().any(|line| causes::is_about_access(line))
+}
+
+/// What a failed check found, or `None` if it could not run.
+fn found_damage(ended: &Ended, secrets: Vec<String>) -> Option<Damage> {
+    if !shows_damage(ended) {
+        return None;
+    }
+    let lines = final_errors(ended);
+    let mut corrupt_packs = Vec::new();
+    for line in lines.iter().filter(|line| has_any(line, CORRUPT_PACK)) {
+        let mut words = line.split(|letter: char| !letter.is_ascii_alphanumeric());
+        corrupt_packs.extend(words.find(|word| is_snapshot_id(word)).map(str::to_owned));
+    }
+    // A corrupt index is simply rebuilt.
+    let has_corrupt_data = lines.iter().any(|line| has_any(line, CORRUPT_DATA) && !line.contains("<index/"));
+    // A line that ends with a colon only introduces the next.
+    let first = lines.iter().find(|line| !line.ends_with(':'))?;
+    Some(Damage {
+        reason: shortened(&causes::redacted(first, secrets), QUOTE_BYTES_MAX),
+        incomplete: Vec::new(),
+        is_located: corrupt_packs.is_empty() && !has_corrupt_data,
+        corrupt_packs,
+    })
+}
+
+impl Restic {
+    /// Checks the repository's structure, and reads one part of its data.
+    pub(in crate::workload) async fn verify(&self, part: Option<DataPart>) -> Result<Option<Damage>, BackupError> {
+        let mut call = Call::new(Pace::Background, &["check", "--quiet"]);
+        if let Some(DataPart { number, count }) = part {
+            call = call.with(format!("--read-data-subset={number}/{count}"));
+        }
+        let (ended, _) = self.run_past_stale_locks(&call).await?;
+        if ended.has_succeeded() {
+            return Ok(None);
+        }
+        found_damage(&ended, self.secrets()).map(Some).ok_or_else(|| self.explain(&ended))
+    }
+
+    pub(in crate::workload) async fn rebuild_index(&self) -> Result<(), BackupError> {
+        let words: &[&str] = if self.release >= REPAIRS_INDEX { &["repair", "index"] } else { &["rebuild-index"] };
+        self.ask(Call::new(Pace::Background, words).with("--quiet")).await.map(drop)
+    }
+
+    /// Salvages the intact blobs of these pack files, and deletes the files. restic leaves a copy of each in its working
+    /// directory.
+    pub(in crate::workload) async fn repair_packs(&self, packs: &[String]) -> Result<(), BackupError> {
+        // Old versions print only the first eight digits of an id.
+        let mut existing = Vec::new();
+        let keep_listed = |line: &[u8]| {
+            let id = String::from_utf8_lossy(line.trim_ascii()).into_owned();
+            if existing.len() < packs.len() && packs.iter().any(|pack| is_same_snapshot(pack, &id)) {
+                existing.push(id);
+            }
+        };
+        let ended = self.run(&Call::new(Pace::Background, &["list", "packs", "--no-lock"]), keep_listed).await?;
+        self.require_success(&ended)?;
+        let Some(first) = existing.first() else { return Ok(()) };
+        if self.release < REPAIRS_PACKS {
+            let what = format!("restic {} cannot repair the corrupt file data/{}/{first}", self.release, &first[..2]);
+            let advice = format!(
+                "Install restic {REPAIRS_PACKS} or later, or move that file out of the repository. Then repeat the repair"
+            );
+            return Err(failure(BackupCause::Other, &what, &advice));
+        }
+        let mut call = Call::new(Pace::Background, &["repair", "packs", "--quiet"]);
+        call.words.extend(existing.into_iter().map(Into::into));
+        self.ask(call).await.map(drop)
+    }
+
+    /// Whether the index has every tree and blob of a snapshot. Counting them fails if one is missing.
+    pub(in crate::workload) async fn is_complete(&self, snapshot: &str) -> Result<bool, BackupError> {
+        let words = ["stats", "--json", "--no-lock", "--mode=raw-data", checked_id(snapshot)?];
+        let (ended, _) = self.run_for_answer(&Call::new(Pace::Background, &words)).await?;
+        if ended.has_succeeded() {
+            Ok(true)
+        } else if shows_damage(&ended) {
+            Ok(false)
+        } else {
+            Err(self.explain(&ended))
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// What restic 0.14.0 and 0.18.1 print, with shorter ids and paths.
+    #[test]
+    fn a_check_tells_missing_data_from_corrupt_data_and_from_an_outage() {
+        let fatal = "Fatal: repository contains errors";
+        let retry = "Load(<data/f53b2401a6>, 0, 0) returned error, retrying after 552ms:";
+        let missing = "pack f53b2401a696: does not exist";
+        let refused = "dial tcp 127.0.0.1:8333: connect: connection refused";
+        let unreadable = "decrypting blob <data/7a06b36c> from f344ca50 failed: ciphertext verification failed";
+        let located = Some((true, ""));
+        for (errors, expected) in [
+            (format!("{missing}\n{fatal}"), located),
+            (format!("{missing}\n{retry} open /b/data/f5/f53b: no such file or directory"), located),
+            (format!("{retry} {refused}\n{missing}\n{fatal}"), located),
+            (format!("pack f53b2401a696: unexpected file size: got 1000, expected 300127\n{fatal}"), located),
+            (
+                format!(
+                    "error: error loading index b848a978: LoadRaw(<index/b848a978b5>): invalid data returned\n{fatal}"
+                ),
+                located,
+            ),
+            (
+                format!("Pack ID does not match, want f53b2401a696, got b0dad0af624a\n{fatal}"),
+                Some((false, "f53b2401a696")),
+            ),
+            (
+                format!("pack f344ca50ab5c contains 2 errors: [blob 7a06b36c: {unreadable}]\n{fatal}"),
+                Some((false, "f344ca50ab5c")),
+            ),
+            (format!("error for tree e10f9dcd:\n  {unreadable}\n{fatal}"), Some((false, ""))),
+            (format!("{retry} {refused}\ndownload error: {refused}\n{fatal}"), None),
+            ("unable to create lock in backend: repository is already locked by PID 3879".to_owned(), None),
+            ("Fatal: unable to open config file: <config/> does not exist".to_owned(), None),
+        ] {
+            let ended = Ended { outcome: Outcome::Exited(1), errors: errors.lines().map(str::to_owned).collect() };
+            let found =
+                found_damage(&ended, Vec::new()).map(|damage| (damage.is_located, damage.corrupt_packs.concat()));
+            assert_eq!(found.as_ref().map(|(is_located, packs)| (*is_located, packs.as_str())), expected, "{errors}");
+        }
+    }
+}

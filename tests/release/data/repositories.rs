@@ -1,0 +1,144 @@
+//! Repositories that are damaged or changed from outside, and backups of data that is no longer all there.
+
+use std::{
+    fs,
+    os::unix::fs::{FileExt as _, PermissionsExt as _},
+    path::{Path, PathBuf},
+};
+
+use postroad_test_support::{
+    backups::Storage,
+    data_hosts::{DATA, DataHosts, problem},
+    hosts::Hosts,
+    programs,
+};
+use serde_json::Value;
+
+const APP: &str = "#!/bin/sh\nexec sleep 1000\n";
+
+/// One host whose workload `app` has 2 MB of data and one backup.
+struct Site {
+    fleet: DataHosts,
+    storage: Storage,
+}
+
+impl Site {
+    /// `restic` is the name of the program that the host runs as restic.
+    fn start(restic: &str) -> Option<Self> {
+        let program = programs::find(&[restic])?.remove(0);
+        let fleet = DataHosts::start_with(1)?;
+        let storage = Storage::directory(fleet.hosts())?;
+        fleet.bed.engine(0).install("restic", &format!("#!/bin/sh\nexec {} \"$@\"\n", program.display()));
+        fleet.create_data(0);
+        let site = Self { fleet, storage };
+        site.write_new_data();
+        let run = site.fleet.program("app", APP);
+        site.hosts().say(0, &format!("workload add app --run {run} --data-in {DATA} --on ams-1")).done();
+        site.hosts().say(0, &site.storage.set_line()).done();
+        Some(site)
+    }
+
+    fn hosts(&self) -> &Hosts {
+        self.fleet.hosts()
+    }
+
+    fn run(&self, script: &str) -> String {
+        self.fleet.bed.engine(0).run(script)
+    }
+
+    fn write_new_data(&self) {
+        self.run("head -c 2000000 /dev/urandom >/srv/data/ledger");
+    }
+
+    fn largest_pack(&self) -> PathBuf {
+        let directories = fs::read_dir(Path::new(&self.storage.location).join("workload-app/data")).unwrap();
+        let packs = directories.flat_map(|directory| fs::read_dir(directory.unwrap().path()).unwrap());
+        packs.map(|pack| pack.unwrap().path()).max_by_key(|pack| fs::metadata(pack).unwrap().len()).unwrap()
+    }
+
+    #[track_caller]
+    fn failed_backup(&self, command: &str) -> Value {
+        let mut failed = self.hosts().say(0, command);
+        assert_eq!(failed.exit, 1, "{}", failed.text);
+        failed.json["data"]["workloads"]["app"].take()
+    }
+
+    #[track_caller]
+    fn await_alert(&self, code: &str) -> Value {
+        problem(&self.hosts().until(0, "status", |status| problem(status, code).is_some()), code).unwrap().clone()
+    }
+
+    #[track_caller]
+    fn assert_healthy_and_restorable(&self) {
+        self.hosts().until(0, "status", |status| problem(status, "BACKUP_DAMAGED").is_none());
+        self.hosts().say(0, "workload restore app --at latest --to /srv/restored").done();
+        self.run("cmp /srv/data/ledger /srv/restored/srv/data/ledger");
+    }
+}
+
+#[test]
+fn a_lost_pack_raises_an_alert_and_the_next_backup_uploads_its_data_again() {
+    for restic in ["restic", "restic-newest"] {
+        let Some(site) = Site::start(restic) else { return };
+        fs::remove_file(site.largest_pack()).unwrap();
+        let backup = site.failed_backup("backups run app");
+        assert_eq!(backup["damage"]["incomplete"].as_array().unwrap().len(), 2, "{restic}: {backup}");
+        let alert = site.await_alert("BACKUP_DAMAGED");
+        assert!(alert["hint"].as_str().unwrap().ends_with("postroad backups run app"), "{alert}");
+        assert!(site.hosts().say(0, "backups run app").done()["workloads"]["app"]["verified"].is_u64());
+        site.assert_healthy_and_restorable();
+    }
+}
+
+#[test]
+fn a_repair_deletes_only_the_backups_whose_data_is_gone_for_good() {
+    let Some(site) = Site::start("restic") else { return };
+    fs::remove_file(site.largest_pack()).unwrap();
+    site.write_new_data();
+    // The first new backup is incomplete too, because its manifest equals the one in the lost pack.
+    site.failed_backup("backups run app");
+    let backup = site.failed_backup("backups run app");
+    assert!(backup["failure"].is_null(), "{backup}");
+    let list = site.hosts().say(0, "workload restore app").done();
+    assert!(list["moments"][0]["is_damaged"].is_null() && list["moments"][2]["is_damaged"] == true, "{list}");
+
+    site.hosts().say(0, "backups repair app").failed(3, "NOT_CONFIRMED");
+    site.hosts().say(0, "backups repair app --yes").done();
+    assert_eq!(site.hosts().say(0, "workload restore app").done()["moments"].as_array().unwrap().len(), 3);
+    site.assert_healthy_and_restorable();
+}
+
+#[test]
+fn a_corrupt_pack_is_found_by_reading_it() {
+    for restic in ["restic", "restic-newest"] {
+        let Some(site) = Site::start(restic) else { return };
+        site.hosts().say(0, &format!("{} --verify-days 1", site.storage.set_line())).done();
+        let pack = site.largest_pack();
+        fs::set_permissions(&pack, fs::Permissions::from_mode(0o600)).unwrap();
+        fs::File::options().write(true).open(&pack).unwrap().write_all_at(b"bit rot", 1_000).unwrap();
+        let backup = site.failed_backup("backups run app");
+        assert_eq!(backup["damage"]["is_located"], false, "{restic}: {backup}");
+
+        let repair = site.hosts().say(0, "backups repair app --yes");
+        if repair.exit != 0 {
+            // restic before 0.17 cannot salvage a pack file, so the operator removes it.
+            let name = pack.file_name().unwrap().to_str().unwrap();
+            assert!(restic == "restic" && repair.text.contains(name), "{}", repair.text);
+            fs::remove_file(&pack).unwrap();
+            site.hosts().say(0, "backups repair app --yes").done();
+        }
+        site.assert_healthy_and_restorable();
+    }
+}
+
+#[test]
+fn backups_that_were_deleted_from_outside_are_not_reported() {
+    let Some(site) = Site::start("restic") else { return };
+    for workload in [Some("app"), None] {
+        assert!(site.storage.restic(workload).args(["forget", "--prune", "latest"]).output().unwrap().status.success());
+    }
+    let list = site.hosts().say(0, "backups");
+    assert!(list.text.contains("no longer in its repository"), "{}", list.text);
+    let page = list.done();
+    assert!(page["workloads"]["app"]["last"].is_null() && page["cluster"]["last"].is_null(), "{page}");
+}
