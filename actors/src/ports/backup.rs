@@ -3,8 +3,9 @@
 use std::{fmt, sync::Arc};
 
 use postroad_api::types::recovery::BackupDocument;
+pub use postroad_cluster::workload::backup::history::Snapshot;
 use postroad_cluster::{
-    id::Name,
+    id::{Name, Version},
     workload::backup::{
         BackupError, MadeBackup,
         verification::{Damage, DataPart},
@@ -37,8 +38,8 @@ pub trait BackupStore: Send + Sync + fmt::Debug + 'static {
     /// Removes one snapshot that turned out to be spoiled.
     fn forget(&self, repository: Repository, snapshot: String) -> BackupFuture<()>;
 
-    /// Removes the snapshots that are too old, and frees their room.
-    fn expire(&self, repository: Repository) -> BackupFuture<()>;
+    /// Removes these snapshots and what a warm-up has left, and frees their space.
+    fn expire(&self, repository: Repository, snapshots: Vec<String>) -> BackupFuture<()>;
 
     /// Checks the repository's structure, and reads one part of its data. An error means that the check could not run.
     /// The damage lists no snapshots yet. It counts as located if data is only missing, which [`Self::is_complete`] finds.
@@ -81,12 +82,6 @@ pub struct BackupContent {
     pub is_staged: bool,
     /// The moment that they show.
     pub taken: WallTime,
-}
-
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Snapshot {
-    pub id: String,
-    pub taken: WallTime,
-    /// Older releases of restic do not say.
-    pub bytes: Option<u64>,
+    /// The log entry that started the backup.
+    pub run: Version,
 }

@@ -40,6 +40,8 @@ pub(super) struct ArchivistHandler {
 /// What one errand works with.
 struct ErrandRunner {
     runner: JobRunner,
+    /// The log entry that started the errand.
+    id: Version,
     /// The view when the errand began. The leader ends an errand whose roots change.
     view: ArchivistView,
     writers: Writers,
@@ -117,7 +119,7 @@ impl ArchivistHandler {
                 return;
             };
             let writers = Writers::new(&runner.workloads, &runner.workload, &runner.custody);
-            let errands = ErrandRunner { runner, view, writers, archivist };
+            let errands = ErrandRunner { runner, id: errand.id, view, writers, archivist };
             let state = tokio::select! {
                 biased;
                 _ = cancelled => None,

@@ -224,6 +224,7 @@ impl Workloads {
                 && self.node.snapshot().is_none_or(|snapshot| snapshot.content.level < Level(5))
             {
                 made.check = None;
+                made.contents = None;
             }
         }
         if !errands.is_empty()

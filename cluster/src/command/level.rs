@@ -158,7 +158,7 @@ fn of_workload(action: &WorkloadAction) -> Level {
         {
             Level(3)
         }
-        WorkloadAction::Backup(BackupAction::Repair { .. }) => Level(5),
+        WorkloadAction::Backup(BackupAction::Repair { .. } | BackupAction::Release { .. }) => Level(5),
         WorkloadAction::Backup(_) | WorkloadAction::Restore { .. } => Level(4),
         WorkloadAction::Data { .. } => Level(3),
         WorkloadAction::Put { spec, .. } => of_listeners(&spec.consumers),

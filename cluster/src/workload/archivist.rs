@@ -18,6 +18,7 @@ use serde::{Deserialize, Serialize};
 use self::view::{Errand, ErrandReport, ErrandState, Task};
 
 mod links;
+pub(super) mod stray_link;
 pub mod view;
 
 /// How often outdated copies are looked for. They are kept for days, so hours are exact enough.

@@ -10,12 +10,17 @@ use postroad_core::{codec::Since, time::WallTime};
 use serde::{Deserialize, Serialize};
 
 pub use self::snapshot_id::{is_same_snapshot, is_snapshot_id};
-use self::verification::{CheckOutcome, DataPart, Verification};
+use self::{
+    contents::{Baseline, Contents, HeldBackup},
+    verification::{CheckOutcome, DataPart, Verification},
+};
 use crate::{
     id::{Name, NodeId, Version},
     sealed::Sealed,
 };
 
+pub mod contents;
+pub mod history;
 mod images;
 pub mod location;
 pub mod scheduler;
@@ -65,6 +70,11 @@ pub struct WorkloadBackups {
     pub run: Option<BackupRun>,
     /// The node that the leader has chosen for the backups while the workload has no data.
     pub image_host: Option<NodeId>,
+    /// The backup with which the next one is compared.
+    #[serde(default, with = "Since::<5>")]
+    pub baseline: Option<Baseline>,
+    #[serde(default, with = "Since::<5>")]
+    pub held: Option<HeldBackup>,
 }
 
 /// How the backups to one repository have gone.
@@ -89,6 +99,8 @@ pub struct Maintenance {
     pub is_corrupt: bool,
     /// The last backup, which the repository should still have.
     pub last: Option<String>,
+    /// The snapshot that must not be removed.
+    pub held: Option<String>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -137,6 +149,9 @@ pub struct MadeBackup {
     /// The check that followed it. The log moves this into its [`Verification`].
     #[serde(default, with = "Since::<5>")]
     pub check: Option<Box<CheckOutcome>>,
+    /// The log moves this into the workload's [`Baseline`].
+    #[serde(default, with = "Since::<5>")]
+    pub contents: Option<Box<Contents>>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -180,6 +195,8 @@ pub enum BackupAction {
     ClusterEnded { settings: Version, version: Version, began: WallTime, node: NodeId, result: BackupResult },
     /// Requests a backup of a workload, or else of the cluster, that also deletes what is damaged in its repository.
     Repair { workload: Option<Name> },
+    /// Returns a held backup to the normal retention.
+    Release { workload: Name, snapshot: String },
 }
 
 /// What the scheduler does for one workload.
@@ -219,7 +236,16 @@ impl BackupLog {
             is_repair_requested: verification.is_repair_requested,
             is_corrupt: verification.damage.as_ref().is_some_and(|open| !open.damage.is_located),
             last: self.last.as_ref().map(|last| last.made.snapshot.clone()),
+            held: None,
         }
+    }
+}
+
+impl WorkloadBackups {
+    #[must_use]
+    pub fn maintenance(&self, target: &BackupTarget) -> Maintenance {
+        let held = self.held.as_ref().map(|held| held.backup.snapshot.clone());
+        Maintenance { held, ..self.log.maintenance(target) }
     }
 }
 

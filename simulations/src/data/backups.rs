@@ -11,6 +11,7 @@ use postroad_cluster::{
     id::Name,
     workload::backup::{
         BackupCause, BackupError, MadeBackup,
+        contents::Contents,
         verification::{Damage, DataPart},
     },
 };
@@ -85,7 +86,7 @@ impl BackupStore for SimDataHost {
     }
 
     fn back_up(&self, repository: Repository, content: BackupContent) -> BackupFuture<MadeBackup> {
-        let BackupContent { data, is_staged, taken } = content;
+        let BackupContent { data, is_staged, taken, .. } = content;
         let host = self.host;
         let directory = if is_staged { scratch(&data.workload, "stage") } else { String::new() };
         let roots = places(&directory, &root_names(&data));
@@ -98,7 +99,10 @@ impl BackupStore for SimDataHost {
             {
                 truth.find("data-backup", format!("the backup from {host:?} shows no moment: {why}"));
             }
-            truth.storage.add(&repository, SimBackup { taken, host, files, is_spoiled, is_incomplete: false })
+            let contents = Contents { roots: files.sizes(&data.roots), ..Contents::default() };
+            let made =
+                truth.storage.add(&repository, SimBackup { taken, host, files, is_spoiled, is_incomplete: false })?;
+            Ok(MadeBackup { contents: Some(Box::new(contents)), ..made })
         })
     }
 
@@ -120,9 +124,10 @@ impl BackupStore for SimDataHost {
         })
     }
 
-    /// No world lasts until a snapshot is too old. But a host calls this once it takes its backup for good.
-    fn expire(&self, repository: Repository) -> BackupFuture<()> {
+    /// A host calls this once it has accepted its backup.
+    fn expire(&self, repository: Repository, snapshots: Vec<String>) -> BackupFuture<()> {
         self.call_after(CALL_TAKES, move |truth| {
+            truth.storage.open(&repository, false)?.retain(|id, _| !snapshots.contains(id));
             let has_spoiled = truth.storage.open(&repository, false)?.values().any(|backup| backup.is_spoiled);
             if has_spoiled {
                 truth.find("data-backup", "a backup is kept although its files have changed under it".to_owned());
@@ -164,7 +169,9 @@ impl BackupStore for SimDataHost {
     fn snapshots(&self, repository: Repository) -> BackupFuture<Vec<Snapshot>> {
         self.call_after(CALL_TAKES, move |truth| {
             let stored = truth.storage.open(&repository, false)?.iter();
-            Ok(stored.map(|(id, backup)| Snapshot { id: id.clone(), taken: backup.taken, bytes: None }).collect())
+            Ok(stored
+                .map(|(id, backup)| Snapshot { id: id.clone(), taken: backup.taken, ..Snapshot::default() })
+                .collect())
         })
     }
 

@@ -2,6 +2,7 @@
 
 use std::{collections::BTreeMap, io};
 
+use postroad_cluster::workload::{backup::contents::RootSize, data::DataRoot};
 use postroad_copier::files::Kind;
 use tokio::time::Instant;
 
@@ -79,7 +80,16 @@ impl Image {
         Ok(())
     }
 
-    /// Whether the image contains only empty roots.
+    /// The sizes that a host reports with a backup of these files.
+    pub(super) fn sizes(&self, roots: &[DataRoot]) -> Vec<RootSize> {
+        let mut sizes: Vec<RootSize> = roots.iter().cloned().map(RootSize::empty).collect();
+        for ((root, path), entry) in self.0.iter().filter(|(_, entry)| entry.kind != Kind::Directory) {
+            sizes[*root].add_file(&String::from_utf8_lossy(path), entry.content.size);
+        }
+        sizes
+    }
+
+    /// Whether it has nothing but empty roots.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.0.iter().all(|((_, path), entry)| path.is_empty() && entry.content.size == 0)

@@ -109,6 +109,9 @@ pub(super) fn warnings(page: &BackupPage, scope: Scope<'_>) -> Vec<String> {
         if let Some(warning) = backup.last.as_ref().and_then(|last| last.warning.as_ref()) {
             warnings.push(format!("in the last backup of {}, {warning}", subject(workload)));
         }
+        if let (Some(name), Some(held)) = (workload, &backup.held) {
+            warnings.push(format!("{}\n  {}", held.summary(name), held.remedy(name)));
+        }
         if let Some(reason) = &backup.verification_skipped {
             warnings.push(format!("the last backup of {} was not verified: {reason}", subject(workload)));
         }

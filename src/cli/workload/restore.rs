@@ -203,6 +203,10 @@ fn describe(status: &WorkloadStatus, moment: &Moment) -> Vec<String> {
             held.id,
             size(held)
         ));
+    } else if let Some(held) = status.backup.as_ref().and_then(|backup| backup.held.as_ref())
+        && held.taken < moment.taken
+    {
+        lines.push(format!("It may be missing data: {}. The last full backup is {}", held.reason, held.id()));
     }
     lines
 }

@@ -4,11 +4,13 @@
 //! - `causes`: why a run has failed
 //! - `integrity`: the commands that verify and repair a repository
 //! - `output`: what a run prints
+//! - `tags`: what a snapshot records about itself in its tags
 
 mod causes;
 mod integrity;
 mod output;
 mod process;
+mod tags;
 
 use std::{
     collections::BTreeMap,
@@ -36,6 +38,7 @@ pub(super) use self::{
     causes::failure,
     output::Contents,
     process::{Pace, Turn},
+    tags::Tags,
 };
 use self::{
     causes::{Ended, Outcome},
@@ -64,8 +67,8 @@ const WARM_UP_TAG: &str = "postroad-warm-up";
 /// The time of a warm-up. It is before that of every backup, so restic's `latest` passes over one that was left behind.
 const WARM_UP_TIME: WallTime = WallTime(0).after(Duration::from_hours(24));
 
-/// Which backups stay. restic counts the two days back from the newest.
-const RETENTION: [&str; 4] = ["--keep-within=2d", "--keep-daily=7", "--keep-weekly=4", "--keep-monthly=6"];
+/// The most snapshots that one night removes, which bounds the command line.
+const FORGOTTEN_MAX: usize = 1_000;
 
 /// The host of the snapshots in the cluster's own repository.
 const CLUSTER: &str = "cluster";
@@ -307,10 +310,12 @@ impl Restic {
         directory: &Path,
         paths: &[PathBuf],
         taken: WallTime,
+        tags: &Tags,
         pace: Pace,
     ) -> BackupResult {
         let call = |options: &[&str]| {
             let mut call = Call { directory: Some(directory), ..self.backup_call(TAG, taken, pace) };
+            call.words.extend(tags.arguments());
             call.words.extend(options.iter().map(OsString::from));
             call.words.extend(paths.iter().map(OsString::from));
             call
@@ -373,35 +378,33 @@ impl Restic {
         self.ask(Call::new(Pace::Brief, &["forget", "--quiet", checked_id(snapshot)?])).await.map(drop)
     }
 
-    /// Removes old backups, and what a warm-up has left.
+    /// Removes these snapshots, and what a warm-up has left.
     ///
     /// The prune is a call of its own. With `forget --prune`, some releases delete the data of a snapshot that they have
     /// failed to remove, and which is then still listed.
-    pub(super) async fn expire(&self) -> Result<(), BackupError> {
-        let mut call = Call::new(Pace::Background, &["forget", "--quiet", "--json"]);
-        call = call.with("--cleanup-cache").with("--group-by=host");
-        call = call.with(format!("--host={}", self.host)).with(format!("--tag={TAG}"));
-        // A warm-up is the oldest of the group, so it takes no backup's place.
-        call = call.with(format!("--tag={WARM_UP_TAG}"));
-        call.words.extend(RETENTION.map(OsString::from));
-        let answer = self.ask(call).await?;
-        let warm_ups = output::kept_with_tag(&answer, WARM_UP_TAG);
-        for snapshot in &warm_ups {
-            self.forget(snapshot).await?;
+    pub(super) async fn expire(&self, mut snapshots: Vec<String>) -> Result<(), BackupError> {
+        snapshots.extend(self.snapshots_with(WARM_UP_TAG).await?.into_iter().map(|warm_up| warm_up.id));
+        if snapshots.is_empty() {
+            return Ok(());
         }
-        if output::has_removed_any(&answer) || !warm_ups.is_empty() {
-            self.ask(Call::new(Pace::Background, &["prune", "--quiet"])).await?;
+        let mut call = Call::new(Pace::Background, &["forget", "--quiet", "--cleanup-cache"]);
+        for snapshot in snapshots.iter().take(FORGOTTEN_MAX) {
+            call = call.with(checked_id(snapshot)?);
         }
-        Ok(())
+        self.ask(call).await?;
+        self.ask(Call::new(Pace::Background, &["prune", "--quiet"])).await.map(drop)
     }
 
     /// The backups, the oldest first.
-    ///
+    pub(super) async fn snapshots(&self) -> Result<Vec<Snapshot>, BackupError> {
+        self.snapshots_with(TAG).await
+    }
+
     /// No call that only reads takes a lock, so those work where the repository is locked or read-only. A prune at the
     /// same time can make one fail, but cannot change what it gets, since restic checks the hash of everything.
-    pub(super) async fn snapshots(&self) -> Result<Vec<Snapshot>, BackupError> {
+    async fn snapshots_with(&self, tag: &str) -> Result<Vec<Snapshot>, BackupError> {
         let call = Call::new(Pace::Brief, &["snapshots", "--json", "--no-lock"]);
-        let answer = self.ask(call.with(format!("--host={}", self.host)).with(format!("--tag={TAG}"))).await?;
+        let answer = self.ask(call.with(format!("--host={}", self.host)).with(format!("--tag={tag}"))).await?;
         output::snapshots(&answer).ok_or_else(output::unreadable)
     }
 

@@ -142,3 +142,31 @@ fn backups_that_were_deleted_from_outside_are_not_reported() {
     let page = list.done();
     assert!(page["workloads"]["app"]["last"].is_null() && page["cluster"]["last"].is_null(), "{page}");
 }
+
+#[test]
+fn a_backup_of_a_bare_mount_point_raises_an_alert_and_holds_the_last_full_one() {
+    let Some(site) = Site::start("restic") else { return };
+    site.run("mv /srv/data /srv/disk; mkdir /srv/data");
+    site.hosts().say(0, "backups run app").done();
+    let alert = site.await_alert("WORKLOAD_DATA_DELETED");
+    let list = site.hosts().say(0, "workload restore app").done();
+    assert!(list["moments"][0]["bytes"] == 0 && list["moments"][1]["bytes"] == 2_000_000, "{list}");
+    assert!(alert["hint"].as_str().unwrap().ends_with(list["moments"][1]["id"].as_str().unwrap()), "{alert}");
+
+    let released = site.hosts().say(0, "workload data app --release --yes").done();
+    assert_eq!(released["released"][0], list["moments"][1]["id"]);
+    site.hosts().until(0, "status", |status| problem(status, "WORKLOAD_DATA_DELETED").is_none());
+}
+
+#[test]
+fn retention_removes_old_snapshots_of_release_0_4() {
+    let Some(site) = Site::start("restic") else { return };
+    for time in ["2020-01-01 01:00:00", "2020-01-01 02:00:00", "2020-01-01 03:00:00"] {
+        let mut restic = site.storage.restic(Some("app"));
+        restic.args(["backup", "--host=app", "--tag=postroad", "--time", time]).arg(site.fleet.data(0));
+        assert!(restic.output().unwrap().status.success());
+    }
+    let page = site.hosts().say(0, "backups run app").done();
+    assert!(page["workloads"]["app"]["last"]["warning"].is_null(), "{page}");
+    assert_eq!(site.hosts().say(0, "workload restore app").done()["moments"].as_array().unwrap().len(), 4);
+}

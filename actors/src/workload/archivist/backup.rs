@@ -57,9 +57,13 @@ impl ErrandRunner {
         opened.repair_if_requested().await?;
         self.announce(ErrandState::Uploading);
         let taken = self.runner.workloads.node.wall();
-        let content = BackupContent { data: self.wanted(DataPurpose::Look), is_staged: false, taken };
+        let content = self.content(false, taken);
         let made = opened.store.back_up(opened.repository.clone(), content).await?;
         self.finish(&opened, made).await
+    }
+
+    fn content(&self, is_staged: bool, taken: WallTime) -> BackupContent {
+        BackupContent { data: self.wanted(DataPurpose::Look), is_staged, taken, run: self.id }
     }
 
     /// Verifies the repository and applies the retention. This holds no lock on the files, so copies continue.
@@ -147,7 +151,7 @@ impl ErrandRunner {
             other => of_data(&other),
         })?;
         self.announce(ErrandState::Uploading);
-        let content = BackupContent { data: self.wanted(DataPurpose::Look), is_staged: true, taken };
+        let content = self.content(true, taken);
         let made = opened.store.back_up(opened.repository.clone(), content).await?;
         self.finish(&opened, made).await
     }
@@ -211,8 +215,7 @@ impl ErrandRunner {
         let OpenRepository { store, repository, .. } = opened;
         let mut site = self.runner.lock_site().await;
         let before = site.check_files(files).await.map_err(|error| of_data(&error))?;
-        let content =
-            BackupContent { data: self.wanted(DataPurpose::Look), is_staged: false, taken: before.copy.taken };
+        let content = self.content(false, before.copy.taken);
         let made = store.back_up(repository.clone(), content).await?;
         let after = site.check_files(files).await;
         drop(site);

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use postroad_cluster::workload::backup::{
-    BackupCause, BackupError, BackupResult, MadeBackup, Maintenance, is_same_snapshot,
+    BackupCause, BackupError, BackupResult, MadeBackup, Maintenance, history, is_same_snapshot,
     verification::{CheckOutcome, Damage, DataPart},
 };
 
@@ -64,6 +64,7 @@ impl OpenRepository {
             made.check = Some(Box::new(outcome));
             return Ok(made);
         }
+        made.contents = None;
         match outcome {
             CheckOutcome::Passed => {}
             CheckOutcome::Skipped(reason) => add_warning(&mut made, &format!("the check could not run: {reason}")),
@@ -87,7 +88,12 @@ impl OpenRepository {
         {
             add_warning(made, "the previous backup was missing: something other than Postroad deleted it");
         }
-        self.store.expire(self.repository.clone()).await
+        let expired = history::expired(&snapshots, &made.snapshot, self.held());
+        self.store.expire(self.repository.clone(), expired).await
+    }
+
+    fn held(&self) -> Option<&str> {
+        self.maintenance.as_ref()?.held.as_deref()
     }
 
     /// Checks the repository. With a requested repair, it deletes the snapshots that the upload did not make complete.
@@ -101,6 +107,9 @@ impl OpenRepository {
             return CheckOutcome::Damaged(damage);
         }
         for snapshot in damage.incomplete.clone() {
+            if self.held().is_some_and(|held| is_same_snapshot(held, &snapshot)) {
+                continue;
+            }
             if let Err(error) = self.store.forget(self.repository.clone(), snapshot).await {
                 damage.reason = format!("the repair failed: {}", error.reason);
                 return CheckOutcome::Damaged(damage);

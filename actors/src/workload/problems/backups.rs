@@ -1,7 +1,7 @@
 //! Problems of backups, of held copies, and of restores that were interrupted.
 
 use postroad_api::status::workload::{
-    WorkloadStatus,
+    StrayLinkStatus, WorkloadStatus,
     backup::{BackupStatus, ClusterBackups},
     restore::{CleanupStatus, MomentKind},
 };
@@ -30,7 +30,8 @@ pub(in crate::workload) fn find(
             backup.and_then(|backup| failed(backup, Some(name))),
             backup.and_then(|backup| stale(backup, Some(name))),
             backup.and_then(|backup| damaged(backup, Some(name))),
-            deleted_data(workload),
+            deleted_data(workload).or_else(|| held_backup(workload)),
+            stray_links(workload),
             half_restored(workload),
             failed_cleanup(workload),
         ];
@@ -92,6 +93,25 @@ fn deleted_data(workload: &WorkloadStatus) -> Option<Finding> {
     };
     let hint = format!("{first}; once you no longer need it: postroad workload data {name} --release");
     Some((at_once(Severity::AtRisk, "WORKLOAD_DATA_DELETED"), message, hint))
+}
+
+fn held_backup(workload: &WorkloadStatus) -> Option<Finding> {
+    let held = workload.backup.as_ref()?.held.as_ref()?;
+    let kind = at_once(Severity::AtRisk, "WORKLOAD_DATA_DELETED").since(held.since);
+    Some((kind, held.summary(&workload.name), held.remedy(&workload.name)))
+}
+
+/// With a standby, each copy looks for such links, and reports them under the same code.
+fn stray_links(workload: &WorkloadStatus) -> Option<Finding> {
+    let links = &workload.backup.as_ref()?.stray_links;
+    if links.is_empty() || workload.data.is_some() {
+        return None;
+    }
+    let name = &workload.name;
+    let summaries: Vec<String> = links.iter().map(StrayLinkStatus::summary).collect();
+    let message = format!("workload {name} may not start after a restore of its backup: {}", summaries.join("; "));
+    let hint = StrayLinkStatus::next_step(name.as_str(), workload.kind.is_some());
+    Some((lasting(Severity::AtRisk, "WORKLOAD_COPY_INCOMPLETE"), message, hint))
 }
 
 fn half_restored(workload: &WorkloadStatus) -> Option<Finding> {

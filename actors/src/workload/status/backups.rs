@@ -2,13 +2,24 @@
 
 use std::time::Duration;
 
-use postroad_api::status::workload::backup::{
-    BackupFailureStatus, BackupStatus, ClusterBackups, DamageStatus, LastBackupStatus, RunningBackupStatus,
+use postroad_api::{
+    format::{bytes, plural},
+    status::workload::{
+        StrayLinkStatus,
+        backup::{
+            BackupFailureStatus, BackupStatus, ClusterBackups, DamageStatus, HeldBackupStatus, LastBackupStatus,
+            RunningBackupStatus,
+        },
+    },
 };
 use postroad_cluster::{
     id::Name,
     workload::{
-        backup::{BackupLog, BackupRun, scheduler::next_due},
+        backup::{
+            BackupLog, BackupRun,
+            contents::{DataLoss, HeldBackup, Totals},
+            scheduler::next_due,
+        },
         limits::VERIFY_DAYS_DEFAULT,
         record::WorkloadRecord,
     },
@@ -72,6 +83,8 @@ fn describe_log(input: &StatusInput<'_>, log: &BackupLog, since: WallTime, minut
         verified: log.verification.passed,
         verification_skipped: log.verification.skipped.clone(),
         damage,
+        held: None,
+        stray_links: Vec::new(),
     }
 }
 
@@ -87,6 +100,10 @@ impl View<'_> {
         let mut status = describe_log(self.input, log, since, settings.target.minute_of_day);
         status.host = record.backup_host().map(|host| self.input.name(host));
         status.obstacle = obstacle(record).map(str::to_owned);
+        status.held = record.backups.held.as_ref().map(|held| describe_held(held, self.input.now));
+        if let Some(baseline) = &record.backups.baseline {
+            status.stray_links = baseline.contents.stray_links.iter().map(StrayLinkStatus::from).collect();
+        }
         if let Some(run) = &record.backups.run {
             status.running = Some(self.running_backup(name, record, run));
             status.next = None;
@@ -102,6 +119,35 @@ impl View<'_> {
         let node = run.node();
         let waits_for = self.errand_progress(name, record, node, run.id);
         RunningBackupStatus { node: self.input.name(node), began: run.began, waits_for }
+    }
+}
+
+fn describe_held(held: &HeldBackup, now: WallTime) -> HeldBackupStatus {
+    // The number of files is unknown for a backup from before format level 5.
+    let size = |totals: &Totals| match totals.files {
+        0 => bytes(totals.bytes),
+        files => format!("{} in {}", bytes(totals.bytes), plural(files, "file")),
+    };
+    let reason = match &held.loss {
+        DataLoss::Shrunk { root, before, after } => {
+            let what = root.as_ref().map_or_else(|| "its data".to_owned(), ToString::to_string);
+            format!("{what} shrank from {} to {}", size(before), size(after))
+        }
+        DataLoss::Replaced { root, before, after } => {
+            format!(
+                "{root} was recreated or its disk is not mounted, and it shrank from {} to {}",
+                size(before),
+                size(after)
+            )
+        }
+        DataLoss::SetBack => "its host's disk returned to an earlier state".to_owned(),
+    };
+    HeldBackupStatus {
+        snapshot: held.backup.snapshot.clone(),
+        taken: held.backup.taken,
+        age_seconds: now.since(held.backup.taken).as_secs(),
+        since: held.since,
+        reason,
     }
 }
 

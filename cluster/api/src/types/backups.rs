@@ -159,6 +159,7 @@ pub struct ListedBackup {
     pub snapshot: String,
     pub taken: WallTime,
     pub bytes: Option<u64>,
+    pub files: Option<u64>,
 }
 
 /// What `workload restore` and `workload data --release` ask for.
@@ -173,7 +174,7 @@ pub enum WorkloadRestoreOrder {
     },
     /// The restore that is under way is given up.
     Cancel,
-    /// The hosts delete the held copies with these ids.
+    /// The hosts delete the held copies with these ids. A held backup among them returns to the normal retention.
     Release { copies: Vec<String> },
     /// This listed node is to get the data, in the place of an owner that was declared off and has no new host.
     ChooseHost { node: String },

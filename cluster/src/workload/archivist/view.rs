@@ -5,6 +5,7 @@ use core::time::Duration;
 use postroad_core::{codec::Since, level::Level, time::WallTime};
 use serde::{Deserialize, Serialize};
 
+pub use super::stray_link::StrayLink;
 use crate::{
     id::{NodeId, Version},
     sealed::Sealed,
@@ -103,15 +104,6 @@ pub enum KeptKind {
     BeforeSetBack,
     /// Held, because a restore has replaced these files.
     BeforeRestore,
-}
-
-/// A symbolic link in the data that leads to files outside it.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct StrayLink {
-    pub root: DataRoot,
-    /// Its path in that root.
-    pub path: String,
-    pub target: String,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -240,7 +232,7 @@ impl WorkloadRecord {
             variables: target.variables.clone(),
             password: self.backups.password.clone()?,
             may_create: self.backups.log.last.is_none(),
-            maintenance: (level >= Level(5)).then(|| self.backups.log.maintenance(target)),
+            maintenance: (level >= Level(5)).then(|| self.backups.maintenance(target)),
         })
     }
 

@@ -11,7 +11,9 @@ use crate::{
     workload::{
         backup::{
             BackupAction, BackupError, BackupLog, BackupResult, BackupRun, BackupSettings, BackupStep, BackupTarget,
-            Backups, FailedBackup, LastBackup, MadeBackup, WorkloadBackups, location,
+            Backups, FailedBackup, LastBackup, MadeBackup, WorkloadBackups,
+            contents::{Baseline, Contents, DataLoss, HeldBackup, Totals},
+            is_same_snapshot, location,
             verification::{CheckOutcome, Verification},
         },
         limits::DATA_REASON_BYTES_MAX,
@@ -42,28 +44,37 @@ pub(crate) fn apply(
         BackupAction::Request { .. } | BackupAction::Repair { .. } if present.is_none() => Err(backups_off()),
         BackupAction::Request { workload } => request(records, entry, workload.as_ref()),
         BackupAction::Repair { workload } => request_repair(records, entry, workload.as_ref()),
+        BackupAction::Release { workload, snapshot } => release(records, &workload, &snapshot),
         BackupAction::Advance { settings, .. } | BackupAction::ClusterEnded { settings, .. }
             if Some(settings) != present =>
         {
             Ok(Applied::Unchanged)
         }
         BackupAction::Advance { steps, .. } => {
-            let mut failures = Vec::new();
+            let mut findings = Vec::new();
             for (name, step) in steps {
                 let Some(known) = records.workloads.get_mut(&name) else { continue };
                 let failed_before = known.backups.log.failure.is_some();
+                let held_before = known.backups.held.is_some();
                 advance(known, entry, step, verify_days);
+                match (held_before, known.backups.held.is_some()) {
+                    (false, true) => {
+                        findings.push(format!("workload {name} lost data, so its previous backup is held"));
+                    }
+                    (true, false) => findings.push(format!("workload {name} has its data back, so no backup is held")),
+                    _ => {}
+                }
                 if let Some(failure) = &known.backups.log.failure
                     && !failed_before
                 {
                     let node = name_of(failure.node, cluster);
-                    failures.push(format!("the backup of workload {name} has failed on {node}"));
+                    findings.push(format!("the backup of workload {name} has failed on {node}"));
                 }
             }
-            Ok(if failures.is_empty() {
+            Ok(if findings.is_empty() {
                 Applied::Changed { audit: None }
             } else {
-                Applied::Found { audit: failures.join(". ") }
+                Applied::Found { audit: findings.join(". ") }
             })
         }
         BackupAction::ClusterEnded { version, began, node, result, .. } => {
@@ -121,7 +132,12 @@ fn forget_runs(records: &mut WorkloadRecords) {
     };
     records.backups.cluster = findings(&records.backups.cluster);
     for known in records.workloads.values_mut() {
-        *known.backups = WorkloadBackups { log: findings(&known.backups.log), ..WorkloadBackups::default() };
+        *known.backups = WorkloadBackups {
+            log: findings(&known.backups.log),
+            baseline: known.backups.baseline.take(),
+            held: known.backups.held.take(),
+            ..WorkloadBackups::default()
+        };
     }
 }
 
@@ -135,6 +151,14 @@ fn request_repair(records: &mut WorkloadRecords, entry: Entry, workload: Option<
     let known = records.workloads.get_mut(name).ok_or_else(|| unknown(name))?;
     known.backups.log.verification.is_repair_requested = true;
     Ok(Applied::audited(format!("a repair of the backups of workload {name} was requested")))
+}
+
+fn release(records: &mut WorkloadRecords, name: &Name, snapshot: &str) -> Result<Applied, Refusal> {
+    let known = records.workloads.get_mut(name).ok_or_else(|| unknown(name))?;
+    if known.backups.held.take_if(|held| is_same_snapshot(&held.backup.snapshot, snapshot)).is_none() {
+        return Ok(Applied::Unchanged);
+    }
+    Ok(Applied::audited(format!("the held backup of workload {name} was released")))
 }
 
 fn request(records: &mut WorkloadRecords, entry: Entry, workload: Option<&Name>) -> Result<Applied, Refusal> {
@@ -180,12 +204,58 @@ fn advance(known: &mut WorkloadRecord, entry: Entry, step: BackupStep, verify_da
                 backups.run = None;
             }
         }
-        (BackupStep::Ended { run: id, result }, Some(run)) if run.id == id => {
+        (BackupStep::Ended { run: id, mut result }, Some(run)) if run.id == id => {
             let ended = Try { version: run.id, began: run.began, node: run.node(), verify_days };
             backups.run = None;
+            let contents = result.as_mut().ok().and_then(|made| made.contents.take());
+            let previous = backups.log.last.clone();
             note_result(&mut backups.log, entry, ended, result);
+            if let Some(contents) = contents
+                && backups.log.failure.is_none()
+            {
+                compare_contents(known, entry, ended, *contents, previous);
+            }
         }
         (BackupStep::Begun | BackupStep::HandedOver { .. } | BackupStep::Ended { .. }, _) => {}
+    }
+}
+
+/// Compares the backup that was just recorded with the previous one, and holds the previous one if data was lost.
+fn compare_contents(
+    known: &mut WorkloadRecord,
+    entry: Entry,
+    ended: Try,
+    contents: Contents,
+    previous: Option<LastBackup>,
+) {
+    let Some(LastBackup { made, .. }) = known.backups.log.last.clone() else { return };
+    let contents = contents.sanitized(&known.data_roots());
+    let new = Baseline { snapshot: made.snapshot, taken: made.taken, run: ended.version, node: ended.node, contents };
+    let earlier = known.backups.baseline.replace(new.clone());
+    // An earlier hold stays, because a later backup may be missing what the first loss took.
+    if let Some(held) = &known.backups.held {
+        if held.is_superseded_by(&new.contents) {
+            known.backups.held = None;
+        }
+        return;
+    }
+    if let Some(earlier) = earlier {
+        let is_restored = known.restores.outcome.as_ref().is_some_and(|outcome| {
+            outcome.restore.id > earlier.run && outcome.restore.is_writing && outcome.result.is_ok()
+        });
+        let loss = new.loss_since(&earlier, known.ownership.is_none() && !is_restored);
+        known.backups.held = loss.map(|loss| HeldBackup { backup: earlier, since: entry.at, loss });
+    } else if let Some(LastBackup { made: old, node, .. }) = previous
+        && known.has_data()
+        && new.contents.total().files == 0
+        && made.bytes.saturating_mul(2) < old.bytes
+    {
+        // Of a backup from before level 5, only the size is known.
+        let before = Totals { files: 0, bytes: old.bytes };
+        let loss = DataLoss::Shrunk { root: None, before, after: Totals::default() };
+        let contents = Contents::default();
+        let backup = Baseline { snapshot: old.snapshot, taken: old.taken, run: Version(0), node, contents };
+        known.backups.held = Some(HeldBackup { backup, since: entry.at, loss });
     }
 }
 
@@ -219,6 +289,7 @@ fn note_result(log: &mut BackupLog, entry: Entry, ended: Try, result: BackupResu
                 snapshot: cleaned(&made.snapshot, SNAPSHOT_CHARS_MAX),
                 taken: made.taken.min(entry.at),
                 warning: made.warning.map(|warning| cleaned(&warning, DATA_REASON_BYTES_MAX)),
+                contents: None,
                 ..made
             };
             log.last = Some(LastBackup { began, ended: entry.at, node, made });

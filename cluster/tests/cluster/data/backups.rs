@@ -8,7 +8,9 @@ use postroad_cluster::{
         WorkloadAction,
         archivist::view::{ArchivistReport, ErrandReport, ErrandState, Task},
         backup::{
-            BackupAction, BackupCause, BackupError, BackupResult, BackupStep, BackupTarget, MadeBackup, WorkloadBackups,
+            BackupAction, BackupCause, BackupError, BackupResult, BackupStep, BackupTarget, MadeBackup,
+            WorkloadBackups,
+            contents::{Contents, RootSize, Totals},
         },
         change::ReplicaOrder,
         data::DataOrder,
@@ -230,4 +232,53 @@ fn a_restore_of_images_takes_only_a_backup_and_no_host_can_make_it_stop_the_site
     report(&mut bench, ErrandState::Restored(Ok(Restored::default())));
     assert!(bench.record().restores.outcome.as_ref().unwrap().result.is_ok());
     assert_eq!(bench.hosts[&A].starts, 1);
+}
+
+/// Ends a run with a backup whose only root has this many files of 1 MiB.
+fn back_up_files(bench: &mut Bench, run: Version, snapshot: &str, files: u64) {
+    let totals = Totals { files, bytes: files << 20 };
+    let size = RootSize { all: totals, lasting: totals, ..RootSize::empty(bench.record().data_roots().remove(0)) };
+    let contents = Some(Box::new(Contents { roots: vec![size], ..Contents::default() }));
+    let made = MadeBackup { snapshot: snapshot.to_owned(), bytes: totals.bytes, contents, ..MadeBackup::default() };
+    advance(bench, BackupStep::Ended { run, result: Ok(made) });
+}
+
+fn held_snapshot(bench: &Bench) -> Option<String> {
+    bench.archivist_view(A)?.repository?.maintenance?.held
+}
+
+#[test]
+fn the_last_full_backup_is_held_until_the_data_is_back_or_it_is_released() {
+    let (mut bench, run) = backing_up();
+    back_up_files(&mut bench, run, "aaaaaaaa", 9);
+    for (snapshot, files, expected) in [
+        ("bbbbbbbb", 0, Some("aaaaaaaa")),
+        ("cccccccc", 4, Some("aaaaaaaa")),
+        ("dddddddd", 9, None),
+        ("eeeeeeee", 1, Some("dddddddd")),
+    ] {
+        let run = begin(&mut bench);
+        back_up_files(&mut bench, run, snapshot, files);
+        assert_eq!(held_snapshot(&bench).as_deref(), expected, "{snapshot}");
+    }
+
+    bench.act(set("/mnt/backups", 180)).unwrap();
+    advance(&mut bench, BackupStep::Password(sealed()));
+    for (snapshot, expected) in [("aaaaaaaa", Some("dddddddd")), ("dddddddd", None)] {
+        let release = BackupAction::Release { workload: shop(), snapshot: snapshot.to_owned() };
+        bench.act(WorkloadAction::Backup(release)).unwrap();
+        assert_eq!(held_snapshot(&bench).as_deref(), expected);
+    }
+}
+
+#[test]
+fn an_empty_backup_holds_one_from_before_level_5() {
+    let (mut bench, run) = backing_up();
+    let old = MadeBackup { snapshot: "aaaaaaaa".to_owned(), bytes: 9 << 20, ..MadeBackup::default() };
+    advance(&mut bench, BackupStep::Ended { run, result: Ok(old) });
+    for snapshot in ["bbbbbbbb", "cccccccc"] {
+        let run = begin(&mut bench);
+        back_up_files(&mut bench, run, snapshot, 0);
+        assert_eq!(held_snapshot(&bench).as_deref(), Some("aaaaaaaa"));
+    }
 }

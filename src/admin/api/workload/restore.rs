@@ -16,6 +16,7 @@ use postroad_cluster::{
     state::ClusterState,
     workload::{
         WorkloadAction,
+        backup::{BackupAction, is_same_snapshot},
         restore::{RestoreAction, RestoreOrder, RestoreSource},
     },
 };
@@ -37,8 +38,20 @@ impl ApiState {
             WorkloadRestoreOrder::Release { copies } => {
                 let status = self.reported_status(name).await?;
                 let mut released = BTreeSet::new();
-                for id in &copies {
-                    released.insert(find_copy(&state, &status, id)?);
+                let held = record.backups.held.as_ref().map(|held| &held.backup.snapshot);
+                let mut backup = None;
+                for id in copies {
+                    if held.is_some_and(|held| is_same_snapshot(held, &id)) {
+                        backup = Some(BackupAction::Release { workload: name.clone(), snapshot: id });
+                    } else {
+                        released.insert(find_copy(&state, &status, &id)?);
+                    }
+                }
+                if let Some(release) = backup {
+                    let answer = self.change_workload(WorkloadAction::Backup(release), name).await?;
+                    if released.is_empty() {
+                        return Ok(answer);
+                    }
                 }
                 RestoreAction::Release(released)
             }

@@ -111,6 +111,9 @@ fn remarks(workload: &WorkloadStatus) -> Vec<Cell> {
     if let Some(damage) = workload.backup.as_ref().and_then(|backup| backup.damage.as_ref()) {
         lines.push(cell(damage.summary(name.as_str())).style(CellStyle::Warn));
     }
+    if let Some(held) = workload.backup.as_ref().and_then(|backup| backup.held.as_ref()) {
+        lines.push(cell(held.summary(name)).style(CellStyle::Warn));
+    }
     for copy in workload.held_copies() {
         let line = format!("{name}: a {} is held until: postroad workload data {name} --release", copy.summary());
         lines.push(cell(line).style_if(copy.kind == MomentKind::BeforeDeletion, CellStyle::Warn));

@@ -5,7 +5,7 @@ use postroad_api::{
     format::{bytes, plural, relative_time},
     status::workload::{
         WorkloadStatus,
-        backup::BackupStatus,
+        backup::{BackupStatus, HeldBackupStatus},
         restore::{Moment, MomentKind},
     },
     types::{Workload, backups::WorkloadRestoreOrder},
@@ -72,6 +72,10 @@ fn describe_backup(name: &Name, backup: &BackupStatus, style: Style, line: &mut 
     line("backup", last + &next);
     if let Some(warning) = backup.last.as_ref().and_then(|last| last.warning.as_ref()) {
         line("note", warning.clone());
+    }
+    if let Some(held) = &backup.held {
+        line("trouble", style.warning(held.summary(name)));
+        line("next", held.remedy(name));
     }
     if let Some(damage) = &backup.damage {
         line("trouble", style.warning(damage.summary(name.as_str())));
@@ -156,20 +160,26 @@ pub(in crate::cli::workload) fn release(context: &Context, name: &Name, yes: boo
             warnings.push(format!("{node} does not answer, so any copies that it holds stay"));
         }
     }
-    let ids: Vec<String> = held.iter().map(|copy| copy.id.clone()).collect();
-    let mut output = if held.is_empty() {
+    let backup = workload.status.as_ref().and_then(|status| status.backup.as_ref()?.held.as_ref());
+    let mut ids: Vec<String> = held.iter().map(|copy| copy.id.clone()).collect();
+    ids.extend(backup.map(HeldBackupStatus::id));
+    let mut output = if ids.is_empty() {
         Output { human: format!("no copy of {name} is held"), ..answer }
     } else {
         let progress = ProgressOutput::new(context.style, context.global.json);
         for copy in &held {
             progress.line(format!("{}: {}", copy.id, describe_held(copy)));
         }
-        let count = plural(held.len() as u64, "held moment");
+        if let Some(backup) = backup {
+            progress.line(format!("{}: the last full backup, which will expire like any other", backup.id()));
+        }
+        let count = plural(ids.len() as u64, "held moment");
         confirm_by(name.as_str(), yes, &format!("{name} loses {count} for good, with all that exists only there"))?;
         // The copies are named, so that no other is released than those that were shown.
         let order = WorkloadRestoreOrder::Release { copies: ids.clone() };
         let answer = client.send(endpoint::WORKLOAD_RESTORE.with(name, &order))?;
-        Output { human: format!("released {count} of {name}; the hosts free the room within moments"), ..answer }
+        let freed = if held.is_empty() { "" } else { "; the hosts free the disk space shortly" };
+        Output { human: format!("released {count} of {name}{freed}"), ..answer }
     };
     output.data = json!({ "released": ids });
     Ok(Outcome::Done.mark(output).warn(warnings))

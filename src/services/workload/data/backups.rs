@@ -1,12 +1,14 @@
 //! The node's port to restic, for the data on this host and for the cluster's own state.
 //!
 //! - `upload`, `download`: how a workload's files get into a snapshot, and out of one
+//! - `survey`: what the files of a backup add up to
 //! - `manifest`: what a snapshot says about itself
 //! - `location`: what a directory needs to hold backups
 
 mod download;
 mod location;
 mod manifest;
+mod survey;
 mod upload;
 
 use std::{fs, io, path::Path, sync::Arc, time::Duration};
@@ -183,11 +185,11 @@ impl BackupStore for SystemData {
         })
     }
 
-    fn expire(&self, repository: Repository) -> BackupFuture<()> {
+    fn expire(&self, repository: Repository, snapshots: Vec<String>) -> BackupFuture<()> {
         let this = self.clone();
         Box::pin(async move {
             let restic = this.exclusive_restic(&repository).await?;
-            restic.expire().await
+            restic.expire(snapshots).await
         })
     }
 

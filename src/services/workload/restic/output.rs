@@ -12,7 +12,7 @@ use postroad_core::{collect::StableSort as _, time::WallTime};
 use serde::Deserialize;
 use time::{OffsetDateTime, format_description::well_known::Rfc3339};
 
-use super::causes::failure;
+use super::{Tags, causes::failure};
 
 /// The most entries of a snapshot that is restored. Each takes eight bytes here, and the copier allows far fewer.
 const ENTRIES_MAX: usize = 20_000_000;
@@ -92,8 +92,9 @@ impl ListedSnapshot {
     fn into_snapshot(self) -> Option<Snapshot> {
         let time = OffsetDateTime::parse(&self.time, &Rfc3339).ok()?;
         let taken = WallTime(u64::try_from(time.unix_timestamp_nanos() / 1_000_000).ok()?);
-        let bytes = self.summary.and_then(|summary| summary.total_bytes_processed);
-        is_snapshot_id(&self.id).then_some(Snapshot { id: self.id, taken, bytes })
+        let Tags { bytes, files } = Tags::parse(&self.tags.unwrap_or_default());
+        let bytes = bytes.or(self.summary.and_then(|summary| summary.total_bytes_processed));
+        is_snapshot_id(&self.id).then_some(Snapshot { id: self.id, taken, bytes, files })
     }
 }
 
@@ -103,31 +104,6 @@ pub(super) fn snapshots(answer: &[u8]) -> Option<Vec<Snapshot>> {
     let mut snapshots: Vec<Snapshot> = listed.into_iter().flatten().filter_map(ListedSnapshot::into_snapshot).collect();
     snapshots.stable_sort_by_key(|snapshot| snapshot.taken);
     Some(snapshots)
-}
-
-/// A part of the answer of `forget`.
-#[derive(Deserialize)]
-struct Group {
-    keep: Option<Vec<ListedSnapshot>>,
-    remove: Option<Vec<ListedSnapshot>>,
-}
-
-/// Whether `forget` has removed a snapshot.
-pub(super) fn has_removed_any(answer: &[u8]) -> bool {
-    let groups: Vec<Group> = serde_json::from_slice(answer).unwrap_or_default();
-    groups.iter().any(|group| group.remove.as_ref().is_some_and(|removed| !removed.is_empty()))
-}
-
-/// The ids of the snapshots with this tag among those that `forget` has kept.
-pub(super) fn kept_with_tag(answer: &[u8], tag: &str) -> Vec<String> {
-    let groups: Vec<Group> = serde_json::from_slice(answer).unwrap_or_default();
-    let mut ids = Vec::new();
-    for snapshot in groups.into_iter().filter_map(|group| group.keep).flatten() {
-        if snapshot.tags.iter().flatten().any(|has| has == tag) && is_snapshot_id(&snapshot.id) {
-            ids.push(snapshot.id);
-        }
-    }
-    ids
 }
 
 /// A snapshot that is safe to restore.
@@ -237,7 +213,7 @@ mod tests {
             {"time":"2026-01-02T04:04:05.678+01:00","hostname":"shop","tags":["postroad"],"id":"fd4a5470"},
             {"time":"0001-01-01T00:00:00Z","id":"7d22991e"}]"#;
         let listed = snapshots(answer).unwrap();
-        assert_eq!(listed[0], Snapshot { id: "fd4a5470".to_owned(), taken: TAKEN, bytes: None });
+        assert_eq!(listed[0], Snapshot { id: "fd4a5470".to_owned(), taken: TAKEN, ..Snapshot::default() });
         assert_eq!((listed.len(), listed[1].bytes), (2, Some(9)));
         assert_eq!(snapshots(b"[]\n"), Some(Vec::new()));
         assert_eq!(snapshots(b""), None);
@@ -246,14 +222,11 @@ mod tests {
     }
 
     #[test]
-    fn a_warm_up_that_the_retention_has_kept_is_found() {
-        let answer = br#"[{"tags":null,"host":"shop","paths":null,"keep":[
-            {"time":"2026-01-03T03:04:05.678Z","tags":["postroad"],"id":"9c0614de"},
-            {"time":"1970-01-02T00:00:00Z","tags":["postroad-warm-up"],"id":"7d22991e"}],"remove":null}]"#;
-        assert_eq!(kept_with_tag(answer, "postroad-warm-up"), ["7d22991e"]);
-        assert!(kept_with_tag(b"", "postroad-warm-up").is_empty());
-        assert!(!has_removed_any(answer));
-        assert!(has_removed_any(br#"[{"keep":null,"remove":[{"time":"2025-01-03T03:04:05Z","id":"9c0614de"}]}]"#));
+    fn the_size_in_the_tags_goes_before_the_summary() {
+        let answer = br#"[{"time":"2026-01-03T03:04:05Z","tags":["postroad","bytes:7","files:2"],"id":"9c0614de",
+            "summary":{"total_bytes_processed":9}}]"#;
+        let listed = snapshots(answer).unwrap();
+        assert_eq!([listed[0].bytes, listed[0].files], [Some(7), Some(2)]);
     }
 
     #[test]

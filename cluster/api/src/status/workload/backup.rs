@@ -9,6 +9,7 @@ use postroad_cluster::{
 use postroad_core::time::WallTime;
 use serde::{Deserialize, Serialize};
 
+use super::{StrayLinkStatus, restore::Moment};
 use crate::format;
 
 /// Where all backups go, and how those of the cluster's own state have gone.
@@ -48,6 +49,24 @@ pub struct BackupStatus {
     pub verification_skipped: Option<String>,
     /// What a check found. It stays until a check passes.
     pub damage: Option<DamageStatus>,
+    /// The last backup before a loss of data. Later ones are missing that data.
+    pub held: Option<HeldBackupStatus>,
+    /// Some of the symbolic links in the last backup whose targets it does not have.
+    pub stray_links: Vec<StrayLinkStatus>,
+}
+
+/// A backup that retention keeps until it is released, or until a later one has the data again.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct HeldBackupStatus {
+    /// restic's id.
+    pub snapshot: String,
+    pub taken: WallTime,
+    pub age_seconds: u64,
+    /// When the loss was found.
+    pub since: WallTime,
+    /// What was lost, as a sentence without a full stop.
+    pub reason: String,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -160,6 +179,34 @@ impl BackupStatus {
             Some(last) => format!("backed up {} ago", last.age()),
             None => "not backed up yet".to_owned(),
         }
+    }
+}
+
+impl HeldBackupStatus {
+    /// What `workload restore --at` takes.
+    #[must_use]
+    pub fn id(&self) -> String {
+        Moment::id_of_backup(&self.snapshot)
+    }
+
+    #[must_use]
+    pub fn summary(&self, workload: &Name) -> String {
+        let age = format::duration(Duration::from_secs(self.age_seconds.max(1)));
+        format!(
+            "the newest backup of workload {workload} is missing data: {}. The last full backup, {}, is {age} old and \
+             will not expire",
+            self.reason,
+            self.id()
+        )
+    }
+
+    #[must_use]
+    pub fn remedy(&self, workload: &Name) -> String {
+        format!(
+            "If a disk is not mounted, mount it. If the loss was intended: postroad workload data {workload} --release; \
+             otherwise restore the data: postroad workload restore {workload} --at {}",
+            self.id()
+        )
     }
 }
 

@@ -6,9 +6,7 @@
 
 use std::{
     fs::{self, File},
-    io,
-    os::unix::fs::MetadataExt as _,
-    path::{Path, PathBuf},
+    path::PathBuf,
 };
 
 use postroad_actors::ports::{
@@ -29,10 +27,11 @@ use super::{
     location::{self, Purpose},
     manifest::{self, Manifest},
     on_own_disk, on_share,
+    survey::{Survey, read_last_run, write_last_run},
 };
 use crate::workload::{
     data::{Found, SystemData, in_time, layout, on_disk, refuse_unfit, scratch::Scratch},
-    restic::{Pace, failure},
+    restic::{Pace, Tags, failure},
 };
 
 #[expect(clippy::needless_pass_by_value, reason = "it is the argument of `map_err`")]
@@ -40,22 +39,28 @@ fn of_data(error: Error) -> BackupError {
     BackupError::new(BackupCause::Data, shortened(&error.to_string(), DATA_REASON_BYTES_MAX - 1))
 }
 
-/// The room that a file or a tree takes, without holes. It fails if the top is missing, which restic would pass over.
-fn stored_bytes(top: &Path) -> io::Result<u64> {
-    let mut bytes = 0;
-    let mut left = vec![top.to_owned()];
-    while let Some(path) = left.pop() {
-        let named = |error: io::Error| io::Error::new(error.kind(), format!("{}: {error}", path.display()));
-        let about = fs::symlink_metadata(&path).map_err(named)?;
-        if !about.is_dir() {
-            bytes += about.len().min(about.blocks() * 512) / about.nlink().max(1);
-            continue;
+/// Where the node records the last run of each workload, in its data directory.
+const LAST_RUNS: &str = "restic/last-runs";
+
+/// `paths` has the place of each root, and then that of the manifest and the images.
+async fn survey(
+    data: WantedData,
+    paths: Vec<PathBuf>,
+    originals: Vec<PathBuf>,
+    last_run: PathBuf,
+) -> Result<Survey, BackupError> {
+    let surveying = on_disk(move || {
+        let mut survey = Survey::default();
+        for ((root, path), original) in data.roots.iter().zip(&paths).zip(&originals) {
+            survey.add_root(&data, root, path, original)?;
         }
-        for entry in fs::read_dir(&path).map_err(named)? {
-            left.push(entry?.path());
+        for path in paths.iter().skip(data.roots.len()) {
+            survey.add_other(path)?;
         }
-    }
-    Ok(bytes)
+        survey.contents.previous_run = read_last_run(&last_run);
+        Ok(survey)
+    });
+    surveying.await.map_err(of_data)
 }
 
 impl SystemData {
@@ -91,6 +96,7 @@ impl SystemData {
         let scratch = self.scratches.take(&data.workload).await;
         let restic = self.restic(repository, Purpose::Write).await?.holding(scratch.turn.clone());
         let all = self.find_for_backup(repository, data).await?;
+        let originals: Vec<PathBuf> = all.iter().map(|found| found.path.clone()).collect();
         let has_only_images = data.roots.is_empty();
         let paths = if content.is_staged || has_only_images {
             layout::places(&data.roots)
@@ -126,16 +132,26 @@ impl SystemData {
         }
         // An absolute path stays as it is.
         let measured: Vec<PathBuf> = paths.iter().map(|path| scratch.files().join(path)).collect();
-        let measuring = on_disk(move || measured.iter().map(|path| stored_bytes(path)).sum::<io::Result<u64>>());
-        manifest.stored_bytes = measuring.await.map_err(of_data)?;
+        let last_run = self.node.join(LAST_RUNS).join(data.workload.as_str());
+        let Survey { contents, stored_bytes } = survey(data.clone(), measured, originals, last_run.clone()).await?;
+        manifest.stored_bytes = stored_bytes;
         let written = scratch.clone();
         on_own_disk(move || fs::write(written.files().join(manifest::FILE), serde_json::to_vec_pretty(&manifest)?))
             .await?;
 
         // A stage is beside the running workload, and holds nothing up. Copies wait while restic reads a standby's files.
         let pace = if content.is_staged || has_only_images { Pace::Background } else { Pace::Awaited };
-        let mut made = restic.back_up(&scratch.files(), &paths, content.taken, pace).await?;
+        let total = contents.total();
+        let tags = if has_only_images {
+            Tags { bytes: Some(stored_bytes), files: None }
+        } else {
+            Tags { bytes: Some(total.bytes), files: Some(total.files) }
+        };
+        let mut made = restic.back_up(&scratch.files(), &paths, content.taken, &tags, pace).await?;
+        let run = content.run;
+        on_own_disk(move || write_last_run(&last_run, run)).await?;
         made.warning = warning;
+        made.contents = Some(Box::new(contents));
         Ok(made)
     }
 
@@ -178,21 +194,5 @@ impl SystemData {
             return Err(Error::Failed(error.message));
         }
         Ok(())
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn holes_and_further_links_take_no_room_and_a_missing_root_is_named() {
-        let directory = tempfile::tempdir().unwrap();
-        let top = directory.path();
-        fs::write(top.join("file"), [1; 8_192]).unwrap();
-        fs::hard_link(top.join("file"), top.join("link")).unwrap();
-        File::create(top.join("sparse")).unwrap().set_len(1 << 30).unwrap();
-        assert!(stored_bytes(top).unwrap() <= 8_192);
-        assert!(stored_bytes(&top.join("uploads")).unwrap_err().to_string().contains("uploads"));
     }
 }

@@ -1,0 +1,298 @@
+//! What a backup contains, and whether it has lost most of the data of the backup before it.
+//!
+//! The copier makes these checks for each copy to a standby. A workload on a single host has only its backups.
+
+use postroad_core::time::WallTime;
+use serde::{Deserialize, Serialize};
+
+use crate::{
+    id::{NodeId, Version},
+    printable::cleaned,
+    workload::{archivist::stray_link::StrayLink, data::DataRoot},
+};
+
+/// Below this size, a loss of bytes counts only together with a loss of files. A status file may get much shorter.
+const LOSS_BYTES_MIN: u64 = 1 << 20;
+
+/// Below this number, a loss of files counts only together with a loss of bytes. Lock files come and go.
+const LOSS_FILES_MIN: u64 = 100;
+
+/// The most links out of the data that the log keeps for one workload, and the longest path of each.
+pub const STRAY_LINKS_MAX: usize = 3;
+const LINK_BYTES_MAX: usize = 200;
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Totals {
+    pub files: u64,
+    pub bytes: u64,
+}
+
+/// The size of one volume or directory in a backup.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RootSize {
+    pub root: DataRoot,
+    pub all: Totals,
+    /// Without the files that [`is_transient`] recognizes.
+    pub lasting: Totals,
+    /// Differs for another directory at the same path, such as the mount point of a disk that is not mounted.
+    pub identity: u64,
+}
+
+/// What a host reports about the files of a backup.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Contents {
+    pub roots: Vec<RootSize>,
+    /// Some of the symbolic links whose targets are not in the backup.
+    pub stray_links: Vec<StrayLink>,
+    /// The run of the previous backup, as the host's own disk records it.
+    pub previous_run: Option<Version>,
+}
+
+/// A backup with which later ones are compared.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Baseline {
+    pub snapshot: String,
+    pub taken: WallTime,
+    pub run: Version,
+    pub node: NodeId,
+    pub contents: Contents,
+}
+
+/// The last backup before a loss of data. Retention keeps it until the operator releases it, or the data is back.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct HeldBackup {
+    pub backup: Baseline,
+    /// When the loss was found.
+    pub since: WallTime,
+    pub loss: DataLoss,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum DataLoss {
+    /// A root lost most of its data. Without a root, all of them together did, as after the renaming of a volume.
+    Shrunk { root: Option<DataRoot>, before: Totals, after: Totals },
+    /// A much smaller directory is in the place of a root.
+    Replaced { root: DataRoot, before: Totals, after: Totals },
+    /// The host's disk returned to a state from before the previous backup.
+    SetBack,
+}
+
+/// Whether a database truncates or deletes this file in routine work. `path` is relative to its root.
+///
+/// Such files are backed up like all others. They are only left out of the comparison, since they can be far larger than
+/// the data itself, and sizes alone cannot tell a checkpoint from a deletion.
+#[must_use]
+pub fn is_transient(path: &str) -> bool {
+    const DIRECTORIES: [&str; 8] =
+        ["pg_wal", "pg_xlog", "pgsql_tmp", "pg_stat_tmp", "#innodb_redo", "#innodb_temp", "journal", "diagnostic.data"];
+    const PREFIXES: [&str; 6] = ["ib_logfile", "ibtmp", "aria_log.", "undo0", "undo_0", "temp-"];
+    const SUFFIXES: [&str; 8] = [".aof", "-wal", "-shm", "-journal", ".wal", ".log", ".tmp", ".pid"];
+
+    let (directories, name) = path.rsplit_once('/').unwrap_or(("", path));
+    // The binary logs of MySQL and MariaDB can have any name, followed by six digits.
+    let is_binary_log = name.rsplit_once('.').is_some_and(|(stem, number)| {
+        stem.contains("bin") && number.len() == 6 && number.bytes().all(|digit| digit.is_ascii_digit())
+    });
+    is_binary_log
+        || directories.split('/').any(|directory| DIRECTORIES.contains(&directory))
+        || PREFIXES.iter().any(|prefix| name.starts_with(prefix))
+        || SUFFIXES.iter().any(|suffix| name.ends_with(suffix))
+}
+
+impl Totals {
+    #[must_use]
+    pub const fn plus(self, other: Self) -> Self {
+        Self { files: self.files.saturating_add(other.files), bytes: self.bytes.saturating_add(other.bytes) }
+    }
+
+    /// Whether this has at least 90 % of the files and of the bytes of `earlier`.
+    const fn has_regained(self, earlier: Self) -> bool {
+        self.files >= earlier.files - earlier.files / 10 && self.bytes >= earlier.bytes - earlier.bytes / 10
+    }
+}
+
+/// Each argument has the totals of all files, and of the lasting ones.
+fn has_lost_most([all_before, before]: [Totals; 2], [all_after, after]: [Totals; 2]) -> bool {
+    let is_emptied = all_before.bytes > 0 && all_after.files == 0;
+    let has_lost_files = after.files.saturating_mul(2) < before.files;
+    let has_lost_bytes = after.bytes.saturating_mul(2) < before.bytes;
+    // A vacuum can halve a database, so bytes alone count only if less than a tenth is left.
+    let has_collapsed = after.bytes.saturating_mul(10) < before.bytes && before.bytes >= LOSS_BYTES_MIN;
+    is_emptied || has_collapsed || (has_lost_files && (has_lost_bytes || before.files >= LOSS_FILES_MIN))
+}
+
+impl RootSize {
+    #[must_use]
+    pub fn empty(root: DataRoot) -> Self {
+        Self { root, all: Totals::default(), lasting: Totals::default(), identity: 0 }
+    }
+
+    /// Counts a file. `path` is relative to the root.
+    pub fn add_file(&mut self, path: &str, bytes: u64) {
+        let file = Totals { files: 1, bytes };
+        self.all = self.all.plus(file);
+        if !is_transient(path) {
+            self.lasting = self.lasting.plus(file);
+        }
+    }
+}
+
+impl Contents {
+    #[must_use]
+    pub fn total(&self) -> Totals {
+        self.roots.iter().fold(Totals::default(), |sum, size| sum.plus(size.all))
+    }
+
+    fn lasting_total(&self) -> Totals {
+        self.roots.iter().fold(Totals::default(), |sum, size| sum.plus(size.lasting))
+    }
+
+    fn size_of(&self, root: &DataRoot) -> Option<&RootSize> {
+        self.roots.iter().find(|size| size.root == *root)
+    }
+
+    /// Bounds a host's report, and keeps only what concerns the workload's roots.
+    pub(in crate::workload) fn sanitized(self, roots: &[DataRoot]) -> Self {
+        let sizes = roots.iter().filter_map(|root| self.size_of(root).cloned()).collect();
+        let links = self.stray_links.into_iter().filter(|link| roots.contains(&link.root)).take(STRAY_LINKS_MAX);
+        let stray_links = links.map(|link| StrayLink {
+            path: cleaned(&link.path, LINK_BYTES_MAX),
+            target: cleaned(&link.target, LINK_BYTES_MAX),
+            root: link.root,
+        });
+        Self { roots: sizes, stray_links: stray_links.collect(), previous_run: self.previous_run }
+    }
+}
+
+impl Baseline {
+    /// What this backup has lost since an earlier one. `is_in_place` means that the data has had no other source than
+    /// its own disk since then: no copy from another host, and no restore.
+    #[must_use]
+    pub fn loss_since(&self, earlier: &Self, is_in_place: bool) -> Option<DataLoss> {
+        let is_same_disk = is_in_place && self.node == earlier.node;
+        for before in &earlier.contents.roots {
+            let Some(after) = self.contents.size_of(&before.root) else { continue };
+            let root = before.root.clone();
+            // A database initializes an empty directory again, and may then have as many files as before.
+            let has_halved = after.lasting.bytes.saturating_mul(2) < before.lasting.bytes
+                || after.all.bytes.saturating_mul(2) < before.all.bytes;
+            if is_same_disk && after.identity != before.identity && has_halved {
+                return Some(DataLoss::Replaced { root, before: before.all, after: after.all });
+            }
+            if has_lost_most([before.all, before.lasting], [after.all, after.lasting]) {
+                return Some(DataLoss::Shrunk { root: Some(root), before: before.all, after: after.all });
+            }
+        }
+        let before = earlier.contents.total();
+        let after = self.contents.total();
+        if has_lost_most([before, earlier.contents.lasting_total()], [after, self.contents.lasting_total()]) {
+            return Some(DataLoss::Shrunk { root: None, before, after });
+        }
+        let is_set_back = is_same_disk && self.contents.previous_run.is_some_and(|run| run < earlier.run);
+        is_set_back.then_some(DataLoss::SetBack)
+    }
+}
+
+impl HeldBackup {
+    /// Whether a later backup has the data again, as after a restore or once the disk is mounted.
+    #[must_use]
+    pub fn is_superseded_by(&self, later: &Contents) -> bool {
+        let is_back = |held: &RootSize| {
+            let Some(size) = later.size_of(&held.root) else { return false };
+            // If the data is mostly a log, as with Redis, an empty database has as many lasting bytes as a full one.
+            let is_mostly_log = held.lasting.bytes < held.all.bytes / 2;
+            size.lasting.has_regained(held.lasting) && (!is_mostly_log || size.all.has_regained(held.all))
+        };
+        let roots = &self.backup.contents.roots;
+        self.loss != DataLoss::SetBack && !roots.is_empty() && roots.iter().all(is_back)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const KIB: u64 = 1 << 10;
+    const MIB: u64 = 1 << 20;
+
+    /// Each entry has a path, the number of such files, and the size of each.
+    type Files<'a> = &'a [(&'a str, u64, u64)];
+
+    fn backup(volume: &str, identity: u64, files: Files<'_>) -> Baseline {
+        let mut size = RootSize { identity, ..RootSize::empty(DataRoot::Volume(volume.to_owned())) };
+        for (path, count, bytes) in files {
+            for _ in 0..*count {
+                size.add_file(path, *bytes);
+            }
+        }
+        let contents = Contents { roots: vec![size], stray_links: Vec::new(), previous_run: Some(Version(5)) };
+        Baseline { snapshot: "0123abcd".to_owned(), taken: WallTime(0), run: Version(5), node: NodeId(1), contents }
+    }
+
+    #[test]
+    fn routine_maintenance_is_no_loss_and_a_deletion_is() {
+        let redis: Files<'_> = &[("appendonlydir/a.1.base.rdb", 1, 89), ("appendonlydir/a.1.incr.aof", 1, 64 * MIB)];
+        let cases: [(&str, Files<'_>, Files<'_>, bool); 12] = [
+            (
+                "Redis rewrites",
+                redis,
+                &[("appendonlydir/a.2.base.rdb", 1, KIB), ("appendonlydir/a.2.incr.aof", 1, 0)],
+                false,
+            ),
+            ("Redis 6 rewrites", &[("appendonly.aof", 1, 64 * MIB)], &[("appendonly.aof", 1, KIB)], false),
+            (
+                "SQLite checkpoints",
+                &[("db", 1, 4 * KIB), ("db-wal", 1, 9 * MIB), ("db-shm", 1, 32 * KIB)],
+                &[("db", 1, 8 * KIB)],
+                false,
+            ),
+            ("SQLite vacuums", &[("db", 1, 90 * MIB)], &[("db", 1, 30 * MIB)], false),
+            (
+                "PostgreSQL recycles",
+                &[("base/1", 900, 24 * KIB), ("pg_wal/01", 64, 16 * MIB)],
+                &[("base/1", 900, 24 * KIB), ("pg_wal/02", 2, 16 * MIB)],
+                false,
+            ),
+            (
+                "MariaDB purges",
+                &[("a.ibd", 90, 64 * KIB), ("mysql-bin.000001", 200, 9 * MIB)],
+                &[("a.ibd", 90, 64 * KIB)],
+                false,
+            ),
+            ("a status file gets shorter", &[("status", 1, 100)], &[("status", 1, 2)], false),
+            ("the data was empty", &[], &[], false),
+            ("Redis is deleted", redis, &[], true),
+            ("a few small files are deleted", &[("a", 3, 10)], &[("a", 1, 1)], true),
+            ("SQLite starts again", &[("db", 1, 9 * MIB)], &[("db", 1, 12 * KIB)], true),
+            ("uploads are deleted", &[("db", 1, 90 * MIB), ("a.jpg", 999, KIB)], &[("db", 1, 90 * MIB)], true),
+        ];
+        for (what, before, after, expected) in cases {
+            let loss = backup("db", 1, after).loss_since(&backup("db", 1, before), true);
+            assert_eq!(loss.is_some(), expected, "{what}");
+        }
+    }
+
+    #[test]
+    fn a_new_database_on_a_bare_mount_point_is_a_loss_until_the_disk_is_back() {
+        let full = backup("db", 1, &[("base/1", 1_000, 100 * KIB)]);
+        let fresh = backup("db", 2, &[("base/1", 950, 24 * KIB)]);
+        let loss = fresh.loss_since(&full, true).unwrap();
+        assert!(matches!(loss, DataLoss::Replaced { .. }), "{loss:?}");
+        assert_eq!(fresh.loss_since(&full, false), None);
+        assert_eq!(backup("db", 2, &[("base/1", 1_000, 100 * KIB)]).loss_since(&full, true), None);
+
+        let held = HeldBackup { backup: full.clone(), since: WallTime(0), loss };
+        assert!(!held.is_superseded_by(&fresh.contents));
+        assert!(held.is_superseded_by(&full.contents));
+    }
+
+    #[test]
+    fn a_renamed_volume_and_a_disk_that_was_set_back_are_losses() {
+        let full = backup("db", 1, &[("db", 1, 9 * MIB)]);
+        assert!(matches!(backup("data", 2, &[]).loss_since(&full, true), Some(DataLoss::Shrunk { root: None, .. })));
+        let mut older = full.clone();
+        older.contents.previous_run = Some(Version(4));
+        assert_eq!(older.loss_since(&full, true), Some(DataLoss::SetBack));
+        assert_eq!(older.loss_since(&full, false), None);
+    }
+}

@@ -1,0 +1,30 @@
+//! What a snapshot records about itself, as tags of the form `NAME:VALUE`. Every version of restic lists tags, and
+//! release 0.4.0 ignores these.
+
+use std::{ffi::OsString, str::FromStr};
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(in crate::workload) struct Tags {
+    /// The size of the data, without images. restic records a size only from 0.17.
+    pub(in crate::workload) bytes: Option<u64>,
+    pub(in crate::workload) files: Option<u64>,
+}
+
+fn value<T: FromStr>(tags: &[String], name: &str) -> Option<T> {
+    tags.iter().find_map(|tag| tag.strip_prefix(name)?.strip_prefix(':')?.parse().ok())
+}
+
+fn argument(name: &str, value: Option<impl ToString>) -> Option<OsString> {
+    value.map(|value| format!("--tag={name}:{}", value.to_string()).into())
+}
+
+impl Tags {
+    pub(super) fn parse(tags: &[String]) -> Self {
+        Self { bytes: value(tags, "bytes"), files: value(tags, "files") }
+    }
+
+    /// The options of `restic backup`.
+    pub(super) fn arguments(&self) -> impl Iterator<Item = OsString> {
+        [argument("bytes", self.bytes), argument("files", self.files)].into_iter().flatten()
+    }
+}
