@@ -27,7 +27,8 @@ pub struct Storage {
     pub key_file: PathBuf,
     /// The credentials of a bucket.
     pub env_file: Option<PathBuf>,
-    _server: Option<Process>,
+    /// The S3 server of a bucket.
+    pub server: Option<Process>,
 }
 
 impl Storage {
@@ -37,7 +38,7 @@ impl Storage {
         let directory = hosts.path("backups");
         fs::create_dir(&directory).unwrap();
         let location = directory.display().to_string();
-        Some(Self { location, key_file: hosts.path("backup.key"), env_file: None, _server: None })
+        Some(Self { location, key_file: hosts.path("backup.key"), env_file: None, server: None })
     }
 
     /// An empty bucket that asks for credentials. The hosts must have networks of their own.
@@ -66,7 +67,7 @@ impl Storage {
             location: format!("s3:{bucket}"),
             key_file: hosts.path("backup.key"),
             env_file: Some(env_file),
-            _server: Some(server),
+            server: Some(server),
         })
     }
 

@@ -33,7 +33,12 @@ pub trait BackupStore: Send + Sync + fmt::Debug + 'static {
     fn back_up(&self, repository: Repository, content: BackupContent) -> BackupFuture<MadeBackup>;
 
     /// Stores a snapshot of the cluster's state, as a file that `postroad restore` opens with the repository's password.
-    fn back_up_cluster(&self, repository: Repository, document: BackupDocument) -> BackupFuture<MadeBackup>;
+    fn back_up_cluster(
+        &self,
+        repository: Repository,
+        document: BackupDocument,
+        run: Version,
+    ) -> BackupFuture<MadeBackup>;
 
     /// Removes one snapshot that turned out to be spoiled.
     fn forget(&self, repository: Repository, snapshot: String) -> BackupFuture<()>;
@@ -54,7 +59,7 @@ pub trait BackupStore: Send + Sync + fmt::Debug + 'static {
     /// Whether the index has all the data of a snapshot.
     fn is_complete(&self, repository: Repository, snapshot: String) -> BackupFuture<bool>;
 
-    /// The backups, the oldest first. A repository that is missing is `Absent`.
+    /// The backups, with the times that they claim. A repository that is missing is `Absent`.
     fn snapshots(&self, repository: Repository) -> BackupFuture<Vec<Snapshot>>;
 
     /// Downloads a snapshot into the workload's scratch directory, and gives the engine those of its images that it

@@ -6,12 +6,12 @@ mod repository;
 use std::{collections::BTreeMap, fmt::Write as _, sync::Arc};
 
 use postroad_cluster::{
-    id::{Name, NodeId},
+    id::{Name, NodeId, Version},
     workload::{
         WorkloadAction,
         archivist::view::ErrandState,
         backup::{
-            BackupAction, BackupCause, BackupError, BackupResult, BackupSettings, BackupStep, Maintenance,
+            BackupAction, BackupCause, BackupError, BackupResult, BackupSettings, BackupStep, Maintenance, history,
             scheduler::{Agreed, Effect, Event, Scheduler},
         },
         view::WorkloadReport,
@@ -93,7 +93,7 @@ impl SchedulerHandler {
         drop(state);
         let node = self.workloads.node.me;
         let began = self.workloads.node.wall();
-        let result = Box::pin(self.store_cluster(&settings, may_create, maintenance)).await;
+        let result = Box::pin(self.store_cluster(&settings, version, may_create, maintenance)).await;
         if let Err(error) = &result {
             tracing::warn!(reason = error.reason, "the backup of the cluster has failed");
         }
@@ -103,6 +103,7 @@ impl SchedulerHandler {
     async fn store_cluster(
         &self,
         settings: &BackupSettings,
+        run: Version,
         may_create: bool,
         maintenance: Option<Maintenance>,
     ) -> BackupResult {
@@ -113,7 +114,7 @@ impl SchedulerHandler {
         store.open(repository.clone(), may_create).await?;
         let opened = OpenRepository { store, repository, is_new: may_create, maintenance };
         opened.repair_if_requested().await?;
-        let mut made = opened.store.back_up_cluster(opened.repository.clone(), document).await?;
+        let mut made = opened.store.back_up_cluster(opened.repository.clone(), document, run).await?;
         if let Some(secret) = lacking.first() {
             made.warning = Some(format!("the backup lacks a value of the secret {secret}"));
         }
@@ -149,7 +150,7 @@ impl EffectHandler<Scheduler> for SchedulerHandler {
             self.consensus.clone(),
             me.clone(),
             |term| Event::LeadershipChanged { is_leader: term.is_some() },
-            |state| Event::StateChanged { agreed: Agreed::of(&state.workloads).map(Box::new) },
+            |state| Event::StateChanged { agreed: Agreed::of(&state.workloads, state.time).map(Box::new) },
         ));
         None
     }
@@ -175,7 +176,7 @@ impl Workloads {
         let (repository, may_be_new) = self.repository(workload)?;
         match self.backup_store()?.snapshots(repository).await {
             Err(error) if error.cause == BackupCause::Absent && may_be_new => Ok(Vec::new()),
-            snapshots => snapshots,
+            snapshots => Ok(history::in_order(snapshots?, self.node.wall())),
         }
     }
 
@@ -185,7 +186,8 @@ impl Workloads {
     /// If the repository cannot be read, or this node is not a control node.
     #[doc(hidden)]
     pub async fn cluster_snapshots(&self, settings: &BackupSettings) -> Result<Vec<Snapshot>, BackupError> {
-        self.backup_store()?.snapshots(self.cluster_repository(settings)?).await
+        let snapshots = self.backup_store()?.snapshots(self.cluster_repository(settings)?).await?;
+        Ok(history::in_order(snapshots, self.node.wall()))
     }
 
     fn cluster_repository(&self, settings: &BackupSettings) -> Result<Repository, BackupError> {

@@ -8,7 +8,7 @@ use postroad_actors::ports::{
 };
 use postroad_api::types::recovery::BackupDocument;
 use postroad_cluster::{
-    id::Name,
+    id::{Name, Version},
     workload::backup::{
         BackupCause, BackupError, MadeBackup,
         contents::Contents,
@@ -106,7 +106,12 @@ impl BackupStore for SimDataHost {
         })
     }
 
-    fn back_up_cluster(&self, repository: Repository, document: BackupDocument) -> BackupFuture<MadeBackup> {
+    fn back_up_cluster(
+        &self,
+        repository: Repository,
+        document: BackupDocument,
+        _run: Version,
+    ) -> BackupFuture<MadeBackup> {
         let backup = SimBackup {
             taken: document.time,
             host: self.host,

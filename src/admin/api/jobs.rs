@@ -227,7 +227,7 @@ fn describe_snapshots(snapshots: Result<Vec<Snapshot>, BackupError>) -> Result<V
         failure.details(json!({ "cause": BackupFault::from(error.cause) }))
     })?;
     let mut listed = Vec::new();
-    for Snapshot { id, taken, bytes, files } in snapshots {
+    for Snapshot { id, taken, bytes, files, .. } in snapshots {
         listed.push(ListedBackup { snapshot: id, taken, bytes, files });
     }
     Ok(json!(listed))

@@ -48,7 +48,11 @@ pub(super) fn list(page: &BackupPage, style: Style) -> String {
             None => "never".to_owned(),
         };
         if let Some(last) = &backup.last {
-            let age = format!("{} ago{}", last.age(), if backup.is_stale { ", stale" } else { "" });
+            let age = if last.is_future_dated {
+                "dated in the future".to_owned()
+            } else {
+                format!("{} ago{}", last.age(), if backup.is_stale { ", stale" } else { "" })
+            };
             table.row([
                 subject.clone(),
                 age,

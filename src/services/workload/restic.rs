@@ -1,6 +1,7 @@
 //! The program restic, and its commands for one repository. It knows nothing of a workload's data.
 //!
 //! - `process`: one run of the program, and its bounds
+//! - `progress`: whether a long run still moves data
 //! - `causes`: why a run has failed
 //! - `integrity`: the commands that verify and repair a repository
 //! - `output`: what a run prints
@@ -10,6 +11,7 @@ mod causes;
 mod integrity;
 mod output;
 mod process;
+mod progress;
 mod tags;
 
 use std::{
@@ -330,13 +332,14 @@ impl Restic {
     }
 
     /// Stores a snapshot of one file at its top.
-    pub(super) async fn back_up_bytes(&self, name: &str, bytes: &[u8], taken: WallTime) -> BackupResult {
+    pub(super) async fn back_up_bytes(&self, name: &str, bytes: &[u8], taken: WallTime, tags: &Tags) -> BackupResult {
         // The oldest release would compare the input with the file in the last snapshot.
-        let call = self
+        let mut call = self
             .backup_call(TAG, taken, Pace::Background)
             .with("--force")
             .with("--stdin")
             .with(format!("--stdin-filename={name}"));
+        call.words.extend(tags.arguments());
         let (ended, made) = self.store(&Call { input: bytes, ..call }, taken).await?;
         self.require_success(&ended)?;
         made.ok_or_else(output::unreadable)

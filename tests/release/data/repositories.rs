@@ -4,6 +4,8 @@ use std::{
     fs,
     os::unix::fs::{FileExt as _, PermissionsExt as _},
     path::{Path, PathBuf},
+    thread::sleep,
+    time::{Duration, Instant},
 };
 
 use postroad_test_support::{
@@ -12,6 +14,7 @@ use postroad_test_support::{
     hosts::Hosts,
     programs,
 };
+use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 
 const APP: &str = "#!/bin/sh\nexec sleep 1000\n";
@@ -169,4 +172,41 @@ fn retention_removes_old_snapshots_of_release_0_4() {
     let page = site.hosts().say(0, "backups run app").done();
     assert!(page["workloads"]["app"]["last"]["warning"].is_null(), "{page}");
     assert_eq!(site.hosts().say(0, "workload restore app").done()["moments"].as_array().unwrap().len(), 4);
+}
+
+#[test]
+fn an_upload_to_a_frozen_server_is_aborted_and_copies_continue() {
+    let Some(fleet) = DataHosts::start() else { return };
+    let hosts = fleet.hosts();
+    let Some(storage) = Storage::bucket(hosts) else { return };
+    let ledger = fleet.create_data(1).join("ledger");
+    fs::write(&ledger, "first").unwrap();
+    let options = "--on fra-1 --on par-1 --copy-every 2 --max-pause 10";
+    hosts.say(0, &format!("workload add app --run {} --data-in {DATA} {options}", fleet.program("app", APP))).done();
+    hosts.say(0, &storage.set_line()).done();
+
+    // The upload is slow enough to be under way when the server freezes.
+    let restic = programs::find(&["restic"]).unwrap().remove(0);
+    let standby = fleet.bed.engine(2);
+    let slow = format!(
+        "#!/bin/sh\nif [ $1 = backup ]; then touch /srv/uploading; fi\nexec {} --limit-upload 500 \"$@\"\n",
+        restic.display()
+    );
+    standby.install("restic", &slow);
+    fleet.bed.engine(1).run("head -c 20000000 /dev/urandom >/srv/data/large");
+    hosts.say(0, "backups run app --no-wait").done();
+    fleet.bed.eventually("the upload starts", || standby.path("srv/uploading").exists());
+    sleep(Duration::from_secs(5));
+    let server = Pid::from_raw(storage.server.as_ref().unwrap().pid().try_into().unwrap()).unwrap();
+    kill_process(server, Signal::STOP).unwrap();
+    fs::write(&ledger, "second").unwrap();
+
+    let deadline = Instant::now() + Duration::from_mins(4);
+    while fs::read_to_string(fleet.data(2).join("ledger")).unwrap() != "second" {
+        assert!(Instant::now() < deadline, "no copy reached the standby");
+        sleep(Duration::from_secs(1));
+    }
+    let backup = |data: &Value| data["backup"]["failure"]["reason"].as_str().unwrap_or_default().to_owned();
+    let reason = backup(&hosts.until(0, "workload data app", |data| !backup(data).is_empty()));
+    assert!(reason.contains("made no progress"), "{reason}");
 }

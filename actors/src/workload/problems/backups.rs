@@ -63,6 +63,11 @@ fn stale(backup: &BackupStatus, workload: Option<&Name>) -> Option<Finding> {
         return None;
     }
     let subject = subject(workload);
+    if backup.last.as_ref().is_some_and(|last| last.is_future_dated) {
+        let message = format!("backups of {subject} are delayed, because the last one is dated in the future");
+        let hint = "Correct the clocks of the control nodes, and then run: postroad node reset-time".to_owned();
+        return Some((lasting(Severity::AtRisk, "BACKUP_STALE"), message, hint));
+    }
     let mut message = match &backup.last {
         Some(last) => format!("the last backup of {subject} is {} old", last.age()),
         None => format!("{subject} should be backed up every night, and has no backup yet"),

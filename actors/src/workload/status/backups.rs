@@ -18,7 +18,8 @@ use postroad_cluster::{
         backup::{
             BackupLog, BackupRun,
             contents::{DataLoss, HeldBackup, Totals},
-            scheduler::next_due,
+            history::is_future_dated,
+            scheduler::{next_due, unless_reset},
         },
         limits::VERIFY_DAYS_DEFAULT,
         record::WorkloadRecord,
@@ -56,6 +57,7 @@ fn describe_log(input: &StatusInput<'_>, log: &BackupLog, since: WallTime, minut
         node: input.name(last.node),
         took_seconds: last.ended.since(last.began).as_secs(),
         warning: last.made.warning.clone(),
+        is_future_dated: is_future_dated(last.ended, input.now),
     });
     let failure = log.failure.as_ref().map(|failure| BackupFailureStatus {
         cause: failure.error.cause.into(),
@@ -71,13 +73,16 @@ fn describe_log(input: &StatusInput<'_>, log: &BackupLog, since: WallTime, minut
         is_located: open.damage.is_located,
     });
     let without_backup = input.now.since(last.as_ref().map_or(since, |last| last.taken));
+    let is_stale = without_backup > STALE_AFTER || last.as_ref().is_some_and(|last| last.is_future_dated);
+    let time = input.agreed.as_ref().map_or(input.now, |state| state.time);
+    let next = next_due(&log.as_of(time), unless_reset(since, time), minute_of_day);
     BackupStatus {
         last,
         failure,
         running: None,
         is_requested: log.requested.is_some(),
-        is_stale: without_backup > STALE_AFTER,
-        next: Some(next_due(log, since, minute_of_day).max(input.now)),
+        is_stale,
+        next: Some(next.max(input.now)),
         obstacle: None,
         host: None,
         verified: log.verification.passed,

@@ -1,16 +1,23 @@
-//! The snapshots of one repository, and which of them retention removes.
+//! The snapshots of one repository: their order, and which of them retention removes.
 
 use core::time::Duration;
-use std::collections::BTreeSet;
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    iter::successors,
+};
 
-use postroad_core::time::WallTime;
+use postroad_core::{collect::StableSort as _, time::WallTime};
 
 use super::snapshot_id::is_same_snapshot;
+use crate::id::Version;
 
 const DAY_MS: u64 = 24 * 3_600_000;
 
 /// Every snapshot is kept for this long before the newest one.
 const KEEP_ALL_WITHIN: Duration = Duration::from_hours(48);
+
+/// A time that is further ahead than this comes from a wrong clock, and not from the usual skew between hosts.
+const SKEW_MAX: Duration = Duration::from_hours(1);
 
 /// Numbers the day, the week or the month of a day since 1970.
 type Period = fn(u64) -> u64;
@@ -26,6 +33,70 @@ pub struct Snapshot {
     /// The size of the data. Unknown for a snapshot of release 0.4.0 that restic before 0.17 made.
     pub bytes: Option<u64>,
     pub files: Option<u64>,
+    /// The log entry that started it, which orders a cluster's snapshots whatever its clocks said. Release 0.4.0 did not
+    /// record this.
+    pub run: Option<Version>,
+}
+
+/// Whether a time was read from a clock that was ahead.
+#[must_use]
+pub fn is_future_dated(time: WallTime, now: WallTime) -> bool {
+    time.since(now) > SKEW_MAX
+}
+
+/// The positions of the longest sequence of snapshots whose times rise and are not in the future. Of two such
+/// sequences, the one with the later snapshots wins, because the clock was corrected for those.
+fn correctly_dated(snapshots: &[Snapshot], now: WallTime) -> BTreeSet<usize> {
+    // For each length, the last position of the best sequence so far.
+    let mut ends: Vec<usize> = Vec::new();
+    let mut previous = vec![None; snapshots.len()];
+    for (position, snapshot) in
+        snapshots.iter().enumerate().filter(|(_, snapshot)| !is_future_dated(snapshot.taken, now))
+    {
+        let length = ends.partition_point(|end| snapshots[*end].taken <= snapshot.taken);
+        previous[position] = length.checked_sub(1).map(|shorter| ends[shorter]);
+        if length == ends.len() {
+            ends.push(position);
+        } else {
+            ends[length] = position;
+        }
+    }
+    successors(ends.last().copied(), |position| previous[*position]).collect()
+}
+
+/// Sorts one cluster's snapshots in the order in which they were made. A snapshot whose time contradicts that order gets
+/// the nearest time that fits.
+#[must_use]
+pub fn in_order(snapshots: Vec<Snapshot>, now: WallTime) -> Vec<Snapshot> {
+    let (mut ordered, unnumbered): (Vec<_>, Vec<_>) =
+        snapshots.into_iter().partition(|snapshot| snapshot.run.is_some());
+    ordered.stable_sort_by_key(|snapshot| (snapshot.run, snapshot.taken));
+    let correct = correctly_dated(&ordered, now);
+    let just_before = |time: WallTime| WallTime(time.0.saturating_sub(1));
+    let mut next = now;
+    for (position, snapshot) in ordered.iter_mut().enumerate().rev() {
+        if correct.contains(&position) {
+            next = snapshot.taken;
+        } else if snapshot.taken >= next {
+            next = just_before(next);
+            snapshot.taken = next;
+        }
+    }
+    let mut previous = WallTime(0);
+    for snapshot in &mut ordered {
+        snapshot.taken = snapshot.taken.max(WallTime(previous.0.saturating_add(1)));
+        previous = snapshot.taken;
+    }
+
+    let first = ordered.first().map_or(now, |first| first.taken);
+    for mut snapshot in unnumbered {
+        if is_future_dated(snapshot.taken, now) {
+            snapshot.taken = just_before(first);
+        }
+        ordered.push(snapshot);
+    }
+    ordered.stable_sort_by_key(|snapshot| snapshot.taken);
+    ordered
 }
 
 /// Weeks start on Monday, and 1970 started on a Thursday.
@@ -43,12 +114,16 @@ const fn month_of(day: u64) -> u64 {
     (era * 400 + year) * 12 + (5 * day_of_year + 2) / 153
 }
 
-/// The ids of the snapshots to remove after the backup `newest`. `snapshots` has the oldest first.
+/// The ids of the snapshots to remove after the backup `newest`.
 ///
 /// This is restic's `--keep-within=2d --keep-daily=7 --keep-weekly=4 --keep-monthly=6`, which cannot spare a snapshot
-/// by its id.
+/// by its id. It does not depend on the current time, so a wrong clock cannot make everything look old.
 #[must_use]
 pub fn expired(snapshots: &[Snapshot], newest: &str, held: Option<&str>) -> Vec<String> {
+    // The periods count by the recorded times. Corrected times can put the snapshots of many nights into one day.
+    let days: BTreeMap<&str, u64> =
+        snapshots.iter().map(|snapshot| (&*snapshot.id, snapshot.taken.0 / DAY_MS)).collect();
+    let snapshots = in_order(snapshots.to_vec(), WallTime(u64::MAX));
     let Some(newest) = snapshots.iter().find(|snapshot| is_same_snapshot(&snapshot.id, newest)) else {
         return Vec::new();
     };
@@ -57,7 +132,7 @@ pub fn expired(snapshots: &[Snapshot], newest: &str, held: Option<&str>) -> Vec<
     for (count, period) in KEEP_LAST_OF {
         let mut periods = BTreeSet::new();
         for snapshot in past.iter().rev() {
-            if periods.len() < count && periods.insert(period(snapshot.taken.0 / DAY_MS)) {
+            if periods.len() < count && periods.insert(period(days[&*snapshot.id])) {
                 kept.insert(&snapshot.id);
             }
         }
@@ -111,6 +186,45 @@ mod tests {
         let expected = [&[10][..], &ends_of_july_to_november, &sundays, &[358, 359, 360, 361, 362, 363, 364]].concat();
         assert_eq!(days(&snapshots), expected);
         assert_eq!(expired(&snapshots, "00000364", None), ["00000010"]);
+    }
+
+    /// The snapshot of a night, made while the clock was off by some days.
+    fn misdated(day: u64, error: i64) -> Snapshot {
+        let taken = WallTime(on_day(day).taken.0.strict_add_signed(error * 86_400_000));
+        Snapshot { taken, run: Some(Version(day)), ..on_day(day) }
+    }
+
+    #[test]
+    fn the_snapshot_that_was_made_last_is_the_latest_whatever_the_clock_said() {
+        for errors in [&[0, 30, 0][..], &[30, 0], &[0, 30, 30, 30, 0], &[0, 0, 0, -400], &[0, 0, -400, 0], &[0, 0, 30]]
+        {
+            let made: Vec<Snapshot> = errors.iter().zip(0..).map(|(error, day)| misdated(day, *error)).collect();
+            for now in [on_day(5).taken, on_day(40).taken] {
+                let listed = in_order(made.iter().rev().cloned().collect(), now);
+                assert_eq!(days(&listed), days(&made), "{errors:?}");
+                assert!(listed.iter().all(|snapshot| snapshot.taken <= now), "{errors:?}");
+            }
+            let listed = in_order(made.clone(), on_day(5).taken);
+            for (day, error) in errors.iter().enumerate() {
+                assert_eq!(listed[day] == made[day], *error == 0, "{errors:?}");
+            }
+        }
+        let of_old_release = Snapshot { run: None, ..misdated(0, 30) };
+        assert_eq!(days(&in_order(vec![misdated(1, 0), of_old_release], on_day(2).taken)), [0, 1]);
+    }
+
+    #[test]
+    fn one_night_with_a_wrong_clock_does_not_expire_the_history() {
+        for error in [30, 4_000, -4_000] {
+            let mut snapshots = Vec::new();
+            for day in 0..100 {
+                back_up(&mut snapshots, misdated(day, 0), None);
+            }
+            let before = snapshots.len();
+            back_up(&mut snapshots, misdated(100, error), None);
+            back_up(&mut snapshots, misdated(101, 0), None);
+            assert!(snapshots.len() + 2 >= before && days(&snapshots).contains(&30), "{error}: {:?}", days(&snapshots));
+        }
     }
 
     #[test]

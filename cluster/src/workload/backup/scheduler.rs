@@ -114,28 +114,46 @@ pub enum Effect {
 }
 
 impl Agreed {
+    /// `time` is the cluster's time.
     #[must_use]
-    pub fn of(records: &WorkloadRecords) -> Option<Self> {
+    pub fn of(records: &WorkloadRecords, time: WallTime) -> Option<Self> {
         let settings = records.backups.settings.as_ref()?;
         let mut workloads = BTreeMap::new();
         for (name, record) in records.workloads.iter().filter(|(_, record)| record.needs_backups()) {
             let backups = &record.backups;
             let subject = Subject {
-                made: record.made,
+                made: unless_reset(record.made, time),
                 host: record.host_for_backup(),
                 has_password: backups.password.is_some(),
-                log: backups.log.clone(),
+                log: backups.log.as_of(time),
                 run: backups.run,
             };
             workloads.insert(name.clone(), subject);
         }
         Some(Self {
             settings: settings.version,
-            since: settings.since,
+            since: unless_reset(settings.since, time),
             minute_of_day: settings.target.minute_of_day,
-            cluster: records.backups.cluster.clone(),
+            cluster: records.backups.cluster.as_of(time),
             workloads,
         })
+    }
+}
+
+/// A time from the log, or the epoch if `node reset-time` has set the cluster's time back to before it.
+#[must_use]
+pub fn unless_reset(logged: WallTime, time: WallTime) -> WallTime {
+    if logged > time { WallTime(0) } else { logged }
+}
+
+impl BackupLog {
+    /// The log without the tries that ended after the cluster's time. The next backup must not wait for their dates.
+    #[must_use]
+    pub fn as_of(&self, time: WallTime) -> Self {
+        let mut log = self.clone();
+        log.last.take_if(|last| last.ended > time);
+        log.failure.take_if(|failure| failure.ended > time);
+        log
     }
 }
 

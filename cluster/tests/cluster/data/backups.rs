@@ -1,6 +1,9 @@
 //! What the log records of backups, and which node is told what.
 
+use std::time::Duration;
+
 use postroad_cluster::{
+    command::Action,
     id::{NodeId, SecretKeyId, Version},
     refusal::{Code, code},
     sealed::{Ciphertext, Sealed},
@@ -11,6 +14,7 @@ use postroad_cluster::{
             BackupAction, BackupCause, BackupError, BackupResult, BackupStep, BackupTarget, MadeBackup,
             WorkloadBackups,
             contents::{Contents, RootSize, Totals},
+            scheduler::{Agreed, next_due},
         },
         change::ReplicaOrder,
         data::DataOrder,
@@ -281,4 +285,22 @@ fn an_empty_backup_holds_one_from_before_level_5() {
         back_up_files(&mut bench, run, snapshot, 0);
         assert_eq!(held_snapshot(&bench).as_deref(), Some("aaaaaaaa"));
     }
+}
+
+#[test]
+fn a_backup_is_due_as_soon_as_a_clock_that_was_ahead_is_reset() {
+    let (mut bench, run) = backing_up();
+    let now = bench.state.time;
+    let ahead = now.after(Duration::from_hours(30 * 24));
+    bench.state.time = ahead;
+    bench.state.workloads.backups.settings.as_mut().unwrap().since = ahead;
+    advance(&mut bench, BackupStep::Ended { run, result: Ok(MadeBackup::default()) });
+    let due = |bench: &Bench| {
+        let agreed = Agreed::of(&bench.state.workloads, bench.state.time).unwrap();
+        let subject = &agreed.workloads[&shop()];
+        next_due(&subject.log, subject.made.max(agreed.since), agreed.minute_of_day)
+    };
+    assert!(due(&bench) > ahead, "backups must not repeat without pause while the cluster's time is ahead");
+    bench.apply(Action::TimeReset).unwrap();
+    assert!(due(&bench) <= now.after(Duration::from_hours(24)));
 }

@@ -59,6 +59,7 @@ pub(in crate::cli::workload) fn describe(status: &WorkloadStatus, style: Style, 
 
 fn describe_backup(name: &Name, backup: &BackupStatus, style: Style, line: &mut impl FnMut(&str, String)) {
     let last = match &backup.last {
+        Some(last) if last.is_future_dated => style.bad("dated in the future"),
         Some(last) if backup.is_stale => style.bad(format!("{} old and stale", last.age())),
         Some(last) => format!("{} old: {}, made on {}", last.age(), bytes(last.bytes), last.node),
         None => style.warning("none yet"),

@@ -18,9 +18,12 @@ use postroad_actors::ports::{
     data::WantedData,
 };
 use postroad_api::types::recovery::BackupDocument;
-use postroad_cluster::workload::backup::{
-    BackupCause, BackupError, BackupResult, MadeBackup,
-    verification::{Damage, DataPart},
+use postroad_cluster::{
+    id::Version,
+    workload::backup::{
+        BackupCause, BackupError, BackupResult, MadeBackup,
+        verification::{Damage, DataPart},
+    },
 };
 use postroad_copier::files::Files;
 use postroad_core::time::Entropy as _;
@@ -31,7 +34,7 @@ use self::location::Purpose;
 use super::SystemData;
 use crate::workload::{
     backup_file,
-    restic::{Restic, failure},
+    restic::{Restic, Tags, failure},
 };
 
 /// The only file in a snapshot of the cluster.
@@ -140,7 +143,7 @@ impl SystemData {
         create_by_renaming(restic, path).await
     }
 
-    async fn back_up_document(&self, repository: &Repository, document: BackupDocument) -> BackupResult {
+    async fn back_up_document(&self, repository: &Repository, document: BackupDocument, run: Version) -> BackupResult {
         let restic = self.restic(repository, Purpose::Write).await?;
         let taken = document.time;
         let key = repository.password.clone();
@@ -152,7 +155,8 @@ impl SystemData {
             let what = format!("could not encrypt the cluster's backup: {error}");
             failure(BackupCause::Other, &what, "Give postroad backups set a key file with one line of text")
         })?;
-        restic.back_up_bytes(CLUSTER_FILE, &bytes, taken).await
+        let tags = Tags { bytes: Some(bytes.len() as u64), files: None, run: Some(run) };
+        restic.back_up_bytes(CLUSTER_FILE, &bytes, taken, &tags).await
     }
 }
 
@@ -172,9 +176,14 @@ impl BackupStore for SystemData {
         Box::pin(async move { this.upload(&repository, &content).await })
     }
 
-    fn back_up_cluster(&self, repository: Repository, document: BackupDocument) -> BackupFuture<MadeBackup> {
+    fn back_up_cluster(
+        &self,
+        repository: Repository,
+        document: BackupDocument,
+        run: Version,
+    ) -> BackupFuture<MadeBackup> {
         let this = self.clone();
-        Box::pin(async move { this.back_up_document(&repository, document).await })
+        Box::pin(async move { this.back_up_document(&repository, document, run).await })
     }
 
     fn forget(&self, repository: Repository, snapshot: String) -> BackupFuture<()> {

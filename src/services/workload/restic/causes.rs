@@ -33,6 +33,8 @@ pub(super) enum Outcome {
     Unanswered(Duration),
     /// A long call was ended after this time.
     Unfinished(Duration),
+    /// A long call was aborted because it moved no data for this time.
+    Stalled(Duration),
 }
 
 impl Outcome {
@@ -294,6 +296,10 @@ pub(super) fn explain(ended: &Ended, node: &Path, secrets: Vec<String>) -> Backu
         Outcome::Unfinished(time) => {
             let what = format!("restic has not finished within {}", duration(time));
             failure(BackupCause::Other, &what, "Check how fast this host reaches the storage")
+        }
+        Outcome::Stalled(time) => {
+            let what = format!("restic was aborted, because it made no progress for {}", duration(time));
+            failure(BackupCause::Unreachable, &what, "Check the storage, and this host's connection to it")
         }
         Outcome::Killed => {
             failure(BackupCause::Other, "restic was killed", "Check whether this host has run out of memory")

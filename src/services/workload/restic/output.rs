@@ -92,9 +92,9 @@ impl ListedSnapshot {
     fn into_snapshot(self) -> Option<Snapshot> {
         let time = OffsetDateTime::parse(&self.time, &Rfc3339).ok()?;
         let taken = WallTime(u64::try_from(time.unix_timestamp_nanos() / 1_000_000).ok()?);
-        let Tags { bytes, files } = Tags::parse(&self.tags.unwrap_or_default());
+        let Tags { bytes, files, run } = Tags::parse(&self.tags.unwrap_or_default());
         let bytes = bytes.or(self.summary.and_then(|summary| summary.total_bytes_processed));
-        is_snapshot_id(&self.id).then_some(Snapshot { id: self.id, taken, bytes, files })
+        is_snapshot_id(&self.id).then_some(Snapshot { id: self.id, taken, bytes, files, run })
     }
 }
 

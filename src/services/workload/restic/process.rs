@@ -1,6 +1,15 @@
 //! Runs restic once, with bounds on its time and its output. It ends with its caller, and with the worker.
 
-use std::{collections::VecDeque, fs, io, process::Stdio, sync::Arc, time::Duration};
+use std::{
+    collections::VecDeque,
+    fs, io,
+    process::Stdio,
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
+    time::Duration,
+};
 
 use rustix::{
     io::Errno,
@@ -14,7 +23,10 @@ use tokio::{
     time::timeout,
 };
 
-use super::causes::{self, Ended, Outcome};
+use super::{
+    causes::{self, Ended, Outcome},
+    progress,
+};
 
 /// How long a call may take that moves a few small files. New releases of restic would retry for a quarter of an hour.
 const BRIEF_TIME_MAX: Duration = Duration::from_mins(1);
@@ -22,6 +34,9 @@ const BRIEF_TIME_MAX: Duration = Duration::from_mins(1);
 /// How long an upload, a prune or a download may take. That is enough for 1 TB at 100 Mbit/s, and the next backup is
 /// due by then. The next upload goes on from where one was ended.
 const LONG_TIME_MAX: Duration = Duration::from_hours(24);
+
+/// How long such a call may move no data. Copies wait during a standby's upload, and restic itself may wait forever.
+const STALL_TIME_MAX: Duration = Duration::from_mins(2);
 
 /// How long restic has to remove its lock after SIGINT. That takes one request.
 const END_TIME_MAX: Duration = Duration::from_secs(10);
@@ -79,13 +94,14 @@ pub(super) async fn run(
     input: &[u8],
     pace: Pace,
     turn: Option<Turn>,
-    on_line: impl FnMut(&[u8]) + Send,
+    mut on_line: impl FnMut(&[u8]) + Send,
 ) -> io::Result<Ended> {
     command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).kill_on_drop(true);
     tie_to_worker(&mut command, pace);
     let mut running = Running { child: None, turn };
     let child = running.child.insert(command.spawn()?);
-    if let Some(pid) = child.id() {
+    let pid = child.id();
+    if let Some(pid) = pid {
         // restic needs much memory for a large repository, and would inherit the node's protection from the OOM killer.
         let _ = fs::write(format!("/proc/{pid}/oom_score_adj"), "500");
     }
@@ -94,7 +110,22 @@ pub(super) async fn run(
         Pace::Background | Pace::Awaited => (LONG_TIME_MAX, Outcome::Unfinished(LONG_TIME_MAX)),
     };
     let mut errors = VecDeque::new();
-    let outcome = timeout(time_max, converse(child, input, pace, on_line, &mut errors)).await.unwrap_or(late);
+    let printed = AtomicU64::new(0);
+    let count_line = |line: &[u8]| {
+        printed.fetch_add(line.len() as u64, Ordering::Relaxed);
+        on_line(line);
+    };
+    let stalled = async {
+        match pid {
+            Some(pid) if pace != Pace::Brief => progress::stalled(pid, &printed, STALL_TIME_MAX).await,
+            _ => std::future::pending().await,
+        }
+    };
+    let outcome = tokio::select! {
+        biased;
+        outcome = timeout(time_max, converse(child, input, pace, count_line, &mut errors)) => outcome.unwrap_or(late),
+        () = stalled => Outcome::Stalled(STALL_TIME_MAX),
+    };
     end(child).await;
     Ok(Ended { outcome, errors: errors.into() })
 }

@@ -3,11 +3,15 @@
 
 use std::{ffi::OsString, str::FromStr};
 
+use postroad_cluster::id::Version;
+
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(in crate::workload) struct Tags {
     /// The size of the data, without images. restic records a size only from 0.17.
     pub(in crate::workload) bytes: Option<u64>,
     pub(in crate::workload) files: Option<u64>,
+    /// The log entry that started the backup.
+    pub(in crate::workload) run: Option<Version>,
 }
 
 fn value<T: FromStr>(tags: &[String], name: &str) -> Option<T> {
@@ -20,11 +24,13 @@ fn argument(name: &str, value: Option<impl ToString>) -> Option<OsString> {
 
 impl Tags {
     pub(super) fn parse(tags: &[String]) -> Self {
-        Self { bytes: value(tags, "bytes"), files: value(tags, "files") }
+        Self { bytes: value(tags, "bytes"), files: value(tags, "files"), run: value(tags, "run").map(Version) }
     }
 
     /// The options of `restic backup`.
     pub(super) fn arguments(&self) -> impl Iterator<Item = OsString> {
-        [argument("bytes", self.bytes), argument("files", self.files)].into_iter().flatten()
+        [argument("bytes", self.bytes), argument("files", self.files), argument("run", self.run.map(|run| run.0))]
+            .into_iter()
+            .flatten()
     }
 }

@@ -99,6 +99,8 @@ pub struct LastBackupStatus {
     pub took_seconds: u64,
     /// What went wrong without spoiling it.
     pub warning: Option<String>,
+    /// Whether a clock was ahead when it was made, so that its age is unknown.
+    pub is_future_dated: bool,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -175,6 +177,7 @@ impl BackupStatus {
     #[must_use]
     pub fn summary(&self) -> String {
         match &self.last {
+            Some(last) if last.is_future_dated => "backed up at an unknown time".to_owned(),
             Some(last) if self.damage.is_some() => format!("backed up {} ago, to a damaged repository", last.age()),
             Some(last) => format!("backed up {} ago", last.age()),
             None => "not backed up yet".to_owned(),

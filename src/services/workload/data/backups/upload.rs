@@ -142,10 +142,10 @@ impl SystemData {
         // A stage is beside the running workload, and holds nothing up. Copies wait while restic reads a standby's files.
         let pace = if content.is_staged || has_only_images { Pace::Background } else { Pace::Awaited };
         let total = contents.total();
-        let tags = if has_only_images {
-            Tags { bytes: Some(stored_bytes), files: None }
-        } else {
-            Tags { bytes: Some(total.bytes), files: Some(total.files) }
+        let tags = Tags {
+            bytes: Some(if has_only_images { stored_bytes } else { total.bytes }),
+            files: (!has_only_images).then_some(total.files),
+            run: Some(content.run),
         };
         let mut made = restic.back_up(&scratch.files(), &paths, content.taken, &tags, pace).await?;
         let run = content.run;
