@@ -2,6 +2,7 @@
 
 pub(super) mod input;
 mod text;
+mod variables;
 
 use std::{
     collections::BTreeSet,
@@ -82,8 +83,8 @@ struct Set {
     /// The file on this machine with the key that opens every backup. A missing one is made, with a random key
     #[arg(long, value_name = "FILE")]
     key_file: PathBuf,
-    /// The file on this machine with restic's variables for the storage, as NAME=value lines [default: the present
-    /// ones, if the location stays]
+    /// The file on this machine with restic's variables for the storage, as NAME=value lines, or an AWS
+    /// credentials file [default: the current variables, if the location stays]
     #[arg(long, value_name = "FILE")]
     env_file: Option<PathBuf>,
     /// When the nightly backups begin, in UTC [default: the present time of day, at first 02:00]

@@ -15,11 +15,11 @@ use postroad_cluster::refusal::{Refusal, code};
 use postroad_core::time::Entropy as _;
 use postroad_host::{
     input::{SECRET_BYTES_MAX, read_secret, read_text},
-    output::shell::quoted_path,
+    output::{progress::ProgressOutput, result::Style, shell::quoted_path},
     system::entropy::SystemEntropy,
 };
-use postroad_services::workload::environment_file::{Parsed, parse};
 
+use super::variables::{Variables, parse_variables};
 use crate::cli::init;
 
 /// Reads `HH:MM` as minutes after midnight.
@@ -69,32 +69,21 @@ fn make_key(path: &Path) -> io::Result<String> {
     Ok(key)
 }
 
+/// The variables in a file. Warnings are printed immediately, because they may explain a failure that follows.
 pub(in crate::cli) fn read_variables(path: &Path) -> Result<BTreeMap<String, String>, Failure> {
     let shown = quoted_path(path);
     let text = read_text(path, SECRET_BYTES_MAX).map_err(|error| {
         Failure::failed("BACKUP_UNREADABLE", format!("could not read the variables in {shown}: {error}"))
     })?;
-    parse_variables(&text).map_err(|refusal| {
+    let Variables { values, warnings } = parse_variables(&text).map_err(|refusal| {
         let message = format!("{shown} cannot be used: {}", refusal.message);
         Failure::from(Refusal { message, ..refusal })
-    })
-}
-
-/// A line that is not understood is refused, because a credential that is missing or too long shows only as a denial.
-fn parse_variables(text: &str) -> Result<BTreeMap<String, String>, Refusal> {
-    let refuse = |why: String| {
-        let hint = "Write one NAME=value on each line, and give a comment a line of its own";
-        Refusal::new(code::BACKUP_LOCATION_INVALID, why, hint)
-    };
-    let Parsed { variables, skipped, commented } = parse(text).map_err(refuse)?;
-    if let Some(line) = skipped.first() {
-        return Err(refuse(format!("line {line} is not of the form NAME=value")));
+    })?;
+    let standard_error = ProgressOutput::new(Style::default(), true);
+    for warning in warnings {
+        standard_error.line(format!("warning: in {shown}, {warning}"));
     }
-    if let Some(line) = commented.first() {
-        return Err(refuse(format!("the # in line {line} would be part of the value")));
-    }
-    BackupSet::check_variables(&variables)?;
-    Ok(variables)
+    Ok(values)
 }
 
 #[cfg(test)]
@@ -144,30 +133,6 @@ mod tests {
             let failure = read_or_make_key(&path).unwrap_err().to_string();
             assert!(failure.contains(expected) && !failure.contains("hunter2"), "{failure}");
             assert_eq!(fs::read_to_string(&path).unwrap(), content);
-        }
-    }
-
-    #[test]
-    fn variables_are_read_as_people_save_them() {
-        let text = "# the bucket\r\nexport AWS_ACCESS_KEY_ID=me\r\n\r\nAWS_SECRET_ACCESS_KEY=\"a/b+c=\"\r\n";
-        let variables = parse_variables(text).unwrap();
-        assert_eq!(variables.len(), 2);
-        assert_eq!(variables["AWS_ACCESS_KEY_ID"], "me");
-        assert_eq!(variables["AWS_SECRET_ACCESS_KEY"], "a/b+c=");
-    }
-
-    #[test]
-    fn a_wrong_line_is_refused_without_its_value() {
-        for (text, expected) in [
-            ("AWS_ACCESS_KEY_ID=me\nhunter2\n", "line 2 is not of the form"),
-            ("AWS_ACCESS_KEY_ID=hunter2 # mine\n", "the # in line 1"),
-            ("AWS_ACCESS_KEY_ID=\"hunter2\n", "never closed"),
-            ("RESTIC_PASSWORD_COMMAND=hunter2\n", "may not get RESTIC_PASSWORD_COMMAND"),
-            ("hunter2==\n", "may not get one of the variables"),
-            ("AWS_ACCESS_KEY_ID='hunter2\nhunter2'\n", "has control characters"),
-        ] {
-            let refusal = parse_variables(text).unwrap_err().to_string();
-            assert!(refusal.contains(expected) && !refusal.contains("hunter2"), "{refusal}");
         }
     }
 }

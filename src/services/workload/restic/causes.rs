@@ -98,6 +98,13 @@ const KNOWN: &[Known] = &[
         advice: "Install the same release of restic on all hosts",
     },
     Known {
+        // Hosts accept only the backends of restic's own build. Debian 13 builds it without Azure.
+        phrases: &["invalid backend"],
+        cause: BackupCause::NoRestic,
+        what: "this host's restic was built without support for this kind of storage",
+        advice: "Install restic's official binary on every host: https://github.com/restic/restic/releases",
+    },
+    Known {
         phrases: &["is damaged: ciphertext verification failed", "repository already contains keys"],
         cause: BackupCause::Other,
         what: "the repository is damaged, or was never completed",
@@ -172,7 +179,7 @@ const KNOWN: &[Known] = &[
 
 /// These words count only in a line about the opening of the repository. Elsewhere they speak of one of its files.
 const ABSENT: &Known = &Known {
-    phrases: &["does not exist", "no such file or directory", "not found"],
+    phrases: &["does not exist", "no such file or directory", "not found", ": 404:"],
     cause: BackupCause::Absent,
     what: "the repository is missing",
     advice: "Bring it back, or begin a new one with postroad backups disable and then backups set",
@@ -324,7 +331,7 @@ mod tests {
     /// What restic 0.14.0 and 0.18.1 have written for a directory, a REST server and a server of S3, with other paths.
     #[test]
     fn each_failure_has_its_cause_and_quotes_restic() {
-        use BackupCause::{Absent, Denied, Full, Locked, Other, Unreachable, WrongPassword};
+        use BackupCause::{Absent, Denied, Full, Locked, NoRestic, Other, Unreachable, WrongPassword};
         let question = "\nIs there a repository at the following location?\ns3:http://127.0.0.1:8333/bucket/cluster";
         let opening = |error: &str| format!("Fatal: unable to open config file: {error}{question}");
         let retry =
@@ -346,6 +353,11 @@ mod tests {
             (opening("<config/> does not exist"), Absent, "does not exist"),
             (retry(config, "Stat: The specified bucket does not exist"), Absent, "missing: Stat: The specified bucket"),
             (exit(r#"no matching ID found for prefix \"0123abcd\""#), Absent, "0123abcd"),
+            (opening("Stat: b2_download_file_by_name: 404: "), Absent, "404"),
+            (retry(config, "Stat: b2_download_file_by_name: 404: "), Absent, "404"),
+            (opening("Stat: 404: "), Absent, "404"),
+            ("Fatal: parsing repository location failed: invalid backend\nIf the repository is in a local directory, \
+              you need to add a `local:` prefix".to_owned(), NoRestic, "official binary"),
             (opening(refused), Unreachable, "Get http://127.0.0.1:8399/bucket/ dial tcp"),
             (retry(config, refused), Unreachable, "connection refused"),
             (opening(signature), Denied, "signature"),

@@ -1,0 +1,241 @@
+//! Reads the storage's credentials from `--env-file`, in the forms in which providers hand them out. No message quotes
+//! a value.
+
+use std::collections::BTreeMap;
+
+use postroad_api::types::backups::BackupSet;
+use postroad_cluster::{
+    refusal::{Refusal, code},
+    workload::backup::location::VARIABLES,
+};
+use postroad_services::workload::environment_file::{Parsed, parse};
+
+/// The names that the providers' own tools use, with the name that restic and every release of the hosts accept.
+const ALIASES: [(&str, &str); 9] = [
+    ("AWS_REGION", "AWS_DEFAULT_REGION"),
+    ("AWS_SECURITY_TOKEN", "AWS_SESSION_TOKEN"),
+    ("aws_access_key_id", "AWS_ACCESS_KEY_ID"),
+    ("aws_secret_access_key", "AWS_SECRET_ACCESS_KEY"),
+    ("aws_session_token", "AWS_SESSION_TOKEN"),
+    ("AZURE_STORAGE_ACCOUNT", "AZURE_ACCOUNT_NAME"),
+    ("AZURE_STORAGE_KEY", "AZURE_ACCOUNT_KEY"),
+    ("B2_APPLICATION_KEY_ID", "B2_ACCOUNT_ID"),
+    ("B2_APPLICATION_KEY", "B2_ACCOUNT_KEY"),
+];
+
+#[derive(Debug, Default)]
+pub(super) struct Variables {
+    pub(super) values: BTreeMap<String, String>,
+    /// Each starts with `line N`.
+    pub(super) warnings: Vec<String>,
+}
+
+fn invalid(why: String) -> Refusal {
+    let hint = "Write one NAME=value on each line, and give a comment a line of its own";
+    Refusal::new(code::BACKUP_LOCATION_INVALID, why, hint)
+}
+
+fn canonical(name: &str) -> &str {
+    ALIASES.iter().find(|(alias, _)| *alias == name).map_or(name, |(_, canonical)| canonical)
+}
+
+/// The name that a line assigns.
+fn assigned_name(line: &str) -> Option<&str> {
+    let (start, _) = line.split_once('=')?;
+    let is_comment = start.trim_start().starts_with(['#', ';']);
+    start.split_whitespace().next_back().filter(|_| !is_comment)
+}
+
+fn profile_name(line: &str) -> Option<&str> {
+    let name = line.trim().strip_prefix('[')?.strip_suffix(']')?;
+    Some(name.strip_prefix("profile ").unwrap_or(name).trim())
+}
+
+/// Converts one profile of an AWS credentials file to assignments. Every line keeps its number.
+fn from_profiles(text: &str, warnings: &mut Vec<String>) -> Result<String, Refusal> {
+    let profiles: Vec<&str> = text.lines().filter_map(profile_name).collect();
+    let chosen = match profiles[..] {
+        [only] => only,
+        _ if profiles.contains(&"default") => "default",
+        _ => {
+            let why = "it is an AWS credentials file with several profiles, and none is named default";
+            return Err(Refusal::new(code::BACKUP_LOCATION_INVALID, why, "Copy one profile into a file of its own"));
+        }
+    };
+    let mut converted = Vec::new();
+    let mut current = None;
+    for (line, number) in text.lines().zip(1..) {
+        current = profile_name(line).or(current);
+        let mut kept = String::new();
+        if profile_name(line).is_some_and(|profile| profile != chosen) {
+            warnings
+                .push(format!("line {number} starts a profile that is ignored, because only the default one is used"));
+        } else if current == Some(chosen) && profile_name(line).is_none() {
+            match (assigned_name(line).map(str::to_lowercase), line.split_once('=')) {
+                (Some(name), Some((_, value))) if name == "region" => kept = format!("AWS_REGION={value}"),
+                (Some(name), Some((_, value))) if canonical(&name) != name => kept = format!("{name}={value}"),
+                (Some(_), _) => warnings.push(format!("line {number} is ignored, because restic has no such setting")),
+                (None, _) => line.clone_into(&mut kept),
+            }
+        }
+        converted.push(kept);
+    }
+    if !converted.iter().any(|line| line.starts_with("aws_secret_access_key=")) {
+        let why = "it is an AWS file whose profile has no aws_secret_access_key";
+        return Err(Refusal::new(code::BACKUP_LOCATION_INVALID, why, "Give the file that has the access key"));
+    }
+    Ok(converted.join("\n"))
+}
+
+/// Converts the CSV file that the AWS console offers for a new access key.
+fn from_csv(text: &str) -> Option<String> {
+    let mut rows = text.lines().filter(|line| !line.trim().is_empty());
+    let columns: Vec<(&str, &str)> = rows.next()?.split(',').zip(rows.next()?.split(',')).collect();
+    let value =
+        |name: &str| columns.iter().find(|(heading, _)| heading.eq_ignore_ascii_case(name)).map(|(_, value)| *value);
+    let id = value("Access key ID")?;
+    let secret = value("Secret access key")?;
+    rows.next().is_none().then(|| format!("AWS_ACCESS_KEY_ID={id}\nAWS_SECRET_ACCESS_KEY={secret}"))
+}
+
+/// What a value has that is probably a mistake of copying. A password may really have it, so this is only a warning.
+fn suspicion(value: &str) -> Option<&'static str> {
+    let is_invisible = |letter: char| {
+        (letter.is_whitespace() && !letter.is_ascii())
+            || matches!(letter, '\u{200b}'..='\u{200f}' | '\u{2060}' | '\u{feff}')
+    };
+    let is_assignment = |word: &str| {
+        word.split_once('=').is_some_and(|(name, _)| {
+            !name.is_empty() && name.bytes().all(|letter| matches!(letter, b'A'..=b'Z' | b'0'..=b'9' | b'_'))
+        })
+    };
+    // Quotes that end before a second assignment are removed together with the space after them.
+    let has_known_name =
+        VARIABLES.iter().chain(ALIASES.iter().map(|(alias, _)| alias)).any(|name| value.contains(&format!("{name}=")));
+    if value.contains(['“', '”', '„', '‘', '’', '‚', '«', '»']) {
+        Some("curly quotes")
+    } else if value.contains(is_invisible) {
+        Some("a no-break space or another invisible character")
+    } else if has_known_name || value.split([' ', '\t', ';', ',']).skip(1).any(is_assignment) {
+        Some("a second assignment")
+    } else if value.ends_with(';') {
+        Some("a trailing semicolon")
+    } else if value.ends_with(',') {
+        Some("a trailing comma")
+    } else {
+        None
+    }
+}
+
+/// A line that is not understood is rejected, because a credential that is missing or too long shows only as a denial.
+pub(super) fn parse_variables(text: &str) -> Result<Variables, Refusal> {
+    let mut warnings = Vec::new();
+    let mut text = text.replace("\r\n", "\n").replace('\r', "\n");
+    if text.lines().any(|line| profile_name(line).is_some()) {
+        text = from_profiles(&text, &mut warnings)?;
+    } else if let Some(converted) = from_csv(&text) {
+        text = converted;
+    }
+    let Parsed { variables, skipped, commented } = parse(&text).map_err(invalid)?;
+    if let Some(line) = skipped.first() {
+        return Err(invalid(format!("line {line} is not of the form NAME=value")));
+    }
+    if let Some(line) = commented.first() {
+        return Err(invalid(format!("the # in line {line} would be part of the value")));
+    }
+
+    // The last assignment of a variable counts, under whichever of its names.
+    let lines_of = |name: &str| -> Vec<usize> {
+        let numbered = text.lines().zip(1..);
+        numbered.filter(|(line, _)| assigned_name(line) == Some(name)).map(|(_, number)| number).collect()
+    };
+    let mut assignments = BTreeMap::new();
+    for (name, value) in &variables {
+        assignments.extend(lines_of(name).into_iter().map(|number| (number, (name, value))));
+    }
+    let mut values: BTreeMap<String, String> =
+        variables.iter().map(|(name, value)| (canonical(name).to_owned(), value.clone())).collect();
+    BackupSet::check_variables(&values)?;
+    let mut first_lines = BTreeMap::new();
+    for (number, (name, value)) in &assignments {
+        values.insert(canonical(name).to_owned(), (*value).clone());
+        let first = *first_lines.entry(canonical(name)).or_insert(*number);
+        let is_repeated = lines_of(name).len() > 1 || assignments[&first].1 != *value;
+        if first != *number && is_repeated {
+            warnings.push(format!("line {number} replaces the value that line {first} gives to {}", canonical(name)));
+        }
+        if let Some(what) = suspicion(value).filter(|_| lines_of(name).last() == Some(number)) {
+            warnings.push(format!("line {number} has {what}, which becomes part of the value of {name}"));
+        }
+    }
+    BackupSet::check_variables(&values)?;
+    Ok(Variables { values, warnings })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn credentials_are_read_as_people_save_them() {
+        for (text, region, warnings) in [
+            ("# the bucket\r\nexport AWS_ACCESS_KEY_ID=me\r\n\r\nAWS_SECRET_ACCESS_KEY=\"a/b+c=\"\r\n", None, 0),
+            ("AWS_ACCESS_KEY_ID=me\nAWS_SECRET_ACCESS_KEY=a/b+c=\nAWS_REGION=eu\n", Some("eu"), 0),
+            ("AWS_ACCESS_KEY_ID=me\nAWS_SECRET_ACCESS_KEY=a/b+c=\nAWS_REGION=eu\nAWS_DEFAULT_REGION=eu", Some("eu"), 0),
+            ("aws_access_key_id = me\naws_secret_access_key = a/b+c=\n", None, 0),
+            (
+                "[backups]\r\n; mine\r\naws_access_key_id = me\r\naws_secret_access_key = a/b+c=\r\nregion=eu",
+                Some("eu"),
+                0,
+            ),
+            (
+                "[default]\naws_access_key_id=me\naws_secret_access_key=a/b+c=\noutput=json\n[b]\naws_access_key_id=x",
+                None,
+                2,
+            ),
+            ("Access key ID,Secret access key\r\nme,a/b+c=\r\n", None, 0),
+        ] {
+            let mut read = parse_variables(text).unwrap();
+            assert_eq!(read.values.remove("AWS_DEFAULT_REGION").as_deref(), region, "{text}");
+            let values: Vec<(&str, &str)> = read.values.iter().map(|(name, value)| (&**name, &**value)).collect();
+            assert_eq!(values, [("AWS_ACCESS_KEY_ID", "me"), ("AWS_SECRET_ACCESS_KEY", "a/b+c=")], "{text}");
+            assert_eq!(read.warnings.len(), warnings, "{text}: {:?}", read.warnings);
+        }
+    }
+
+    #[test]
+    fn a_likely_mistake_gives_a_warning_with_its_line_and_without_its_value() {
+        for (line, expected) in [
+            ("AWS_SECRET_ACCESS_KEY=“hunter2”", "curly quotes"),
+            ("AWS_SECRET_ACCESS_KEY=hunter2\u{a0}", "no-break space"),
+            ("export AWS_SECRET_ACCESS_KEY=\"hunter2\";", "trailing semicolon"),
+            ("AWS_SECRET_ACCESS_KEY=hunter2 AWS_REGION=eu", "second assignment"),
+            ("AWS_SECRET_ACCESS_KEY='hunter2' AWS_REGION='eu'", "second assignment"),
+            ("AWS_SECRET_ACCESS_KEY=hunter2; export B=1", "second assignment"),
+            ("AWS_ACCESS_KEY_ID=hunter2", "replaces the value that line 1"),
+        ] {
+            let warnings = parse_variables(&format!("AWS_ACCESS_KEY_ID=me\n{line}\n")).unwrap().warnings.join("\n");
+            assert!(warnings.starts_with("line 2 ") && warnings.contains(expected), "{line}: {warnings}");
+            assert!(!warnings.contains("hunter2"), "{warnings}");
+        }
+        let harmless = "AZURE_ACCOUNT_SAS=sp=r&st=2027&sig=a%3D\nOS_PASSWORD=pässwort mit a=b";
+        assert!(parse_variables(harmless).unwrap().warnings.is_empty());
+    }
+
+    #[test]
+    fn a_wrong_line_is_rejected_without_its_value() {
+        for (text, expected) in [
+            ("AWS_ACCESS_KEY_ID=me\nhunter2\n", "line 2 is not of the form"),
+            ("AWS_ACCESS_KEY_ID=hunter2 # mine\n", "the # in line 1"),
+            ("AWS_ACCESS_KEY_ID=\"hunter2\n", "never closed"),
+            ("RESTIC_PASSWORD_COMMAND=hunter2\n", "may not get RESTIC_PASSWORD_COMMAND"),
+            ("hunter2==\n", "may not get one of the variables"),
+            ("AWS_ACCESS_KEY_ID='hunter2\nhunter2'\n", "has control characters"),
+            ("[a]\naws_secret_access_key=hunter2\n[b]\naws_secret_access_key=hunter2", "several profiles"),
+            ("[default]\ncredential_process=hunter2", "no aws_secret_access_key"),
+        ] {
+            let refusal = parse_variables(text).unwrap_err().to_string();
+            assert!(refusal.contains(expected) && !refusal.contains("hunter2"), "{refusal}");
+        }
+    }
+}
