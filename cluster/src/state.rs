@@ -335,7 +335,7 @@ impl ClusterState {
                 level::check_known(level)?;
                 self.init(now, cluster, authority, first, issuer).inspect(|_| self.level = level)
             }
-            Action::LevelRaise { level, last_node } => self.level_raise(level, last_node),
+            Action::LevelRaise { level, last_node } => self.level_raise(now, level, last_node),
             Action::TokenCreate { token, verifier, roles, expires } => {
                 let roles = implied_roles(&roles);
                 let holder = TokenHolder::Anyone;

@@ -8,6 +8,7 @@ use postroad_cluster::{
     id::{Name, Version},
     workload::backup::{
         BackupError, MadeBackup,
+        lineage::ClusterId,
         verification::{Damage, DataPart},
     },
 };
@@ -77,6 +78,8 @@ pub struct Repository {
     /// The variables with which restic reaches the location, as a JSON object.
     pub variables: SecretValue,
     pub password: SecretValue,
+    /// The cluster that new snapshots name as their writer, from format level 5.
+    pub cluster: Option<ClusterId>,
 }
 
 #[derive(Clone, Debug)]

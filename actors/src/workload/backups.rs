@@ -7,11 +7,14 @@ use std::{collections::BTreeMap, fmt::Write as _, sync::Arc};
 
 use postroad_cluster::{
     id::{Name, NodeId, Version},
+    state::ClusterState,
     workload::{
         WorkloadAction,
         archivist::view::ErrandState,
         backup::{
-            BackupAction, BackupCause, BackupError, BackupResult, BackupSettings, BackupStep, Maintenance, history,
+            BackupAction, BackupCause, BackupError, BackupResult, BackupSettings, BackupStep, Backups, Maintenance,
+            history,
+            lineage::{ClusterId, Lineage, Writer},
             scheduler::{Agreed, Effect, Event, Scheduler},
         },
         view::WorkloadReport,
@@ -20,7 +23,7 @@ use postroad_cluster::{
 use postroad_core::{collect::Collect as _, level::Level};
 use postroad_raft::Consensus;
 use postroad_runtime::{actor::EffectHandler, handle::Handle};
-use postroad_trust::{SecretValue, sha256};
+use postroad_trust::{Fingerprint, SecretValue, sha256};
 
 pub(super) use self::repository::OpenRepository;
 use super::Workloads;
@@ -87,8 +90,8 @@ impl SchedulerHandler {
         let state = self.consensus.state();
         let Some(settings) = state.workloads.backups.settings.clone() else { return };
         let may_create = state.workloads.backups.cluster.last.is_none();
-        let log = &state.workloads.backups.cluster;
-        let maintenance = (state.level >= Level(5)).then(|| log.maintenance(&settings.target));
+        let Backups { cluster: log, lineage, .. } = &state.workloads.backups;
+        let maintenance = (state.level >= Level(5)).then(|| log.maintenance(&settings.target, lineage));
         let version = state.version;
         drop(state);
         let node = self.workloads.node.me;
@@ -110,7 +113,8 @@ impl SchedulerHandler {
         let store = self.workloads.backup_store()?;
         let taken = self.workloads.control.take_backup().await;
         let (document, lacking) = taken.map_err(|refusal| BackupError::new(BackupCause::Other, refusal.message))?;
-        let repository = self.workloads.cluster_repository(settings)?;
+        let lineage = maintenance.as_ref().map(|maintenance| &maintenance.lineage);
+        let repository = self.workloads.cluster_repository(settings, lineage)?;
         store.open(repository.clone(), may_create).await?;
         let opened = OpenRepository { store, repository, is_new: may_create, maintenance };
         opened.repair_if_requested().await?;
@@ -176,7 +180,9 @@ impl Workloads {
         let (repository, may_be_new) = self.repository(workload)?;
         match self.backup_store()?.snapshots(repository).await {
             Err(error) if error.cause == BackupCause::Absent && may_be_new => Ok(Vec::new()),
-            snapshots => Ok(history::in_order(snapshots?, self.node.wall())),
+            snapshots => {
+                Ok(self.arrange(snapshots?, self.maintenance(workload).map(|maintenance| maintenance.lineage)))
+            }
         }
     }
 
@@ -185,17 +191,38 @@ impl Workloads {
     /// # Errors
     /// If the repository cannot be read, or this node is not a control node.
     #[doc(hidden)]
-    pub async fn cluster_snapshots(&self, settings: &BackupSettings) -> Result<Vec<Snapshot>, BackupError> {
-        let snapshots = self.backup_store()?.snapshots(self.cluster_repository(settings)?).await?;
-        Ok(history::in_order(snapshots, self.node.wall()))
+    pub async fn cluster_snapshots(&self, state: &ClusterState) -> Result<Vec<Snapshot>, BackupError> {
+        let backups = &state.workloads.backups;
+        let Some(settings) = &backups.settings else { return Ok(Vec::new()) };
+        let snapshots = self.backup_store()?.snapshots(self.cluster_repository(settings, None)?).await?;
+        Ok(self.arrange(snapshots, (state.level >= Level(5)).then(|| backups.lineage.clone())))
     }
 
-    fn cluster_repository(&self, settings: &BackupSettings) -> Result<Repository, BackupError> {
+    /// Below format level 5 a cluster has no lineage, and uses every snapshot.
+    fn arrange(&self, snapshots: Vec<Snapshot>, lineage: Option<Lineage>) -> Vec<Snapshot> {
+        match lineage {
+            Some(lineage) => Writer { id: self.cluster_id(&lineage), lineage }.arrange(snapshots, self.node.wall()),
+            None => history::in_order(snapshots, self.node.wall()),
+        }
+    }
+
+    fn cluster_id(&self, lineage: &Lineage) -> ClusterId {
+        let anchors = self.node.stored_identity().anchors();
+        let authority = anchors.authorities.first().map_or(&[][..], Vec::as_slice);
+        ClusterId::new(&Fingerprint::of(authority).to_string(), lineage.restored)
+    }
+
+    fn cluster_repository(
+        &self,
+        settings: &BackupSettings,
+        lineage: Option<&Lineage>,
+    ) -> Result<Repository, BackupError> {
         Ok(Repository {
             location: settings.target.location.clone(),
             workload: None,
             variables: self.node.open(&settings.target.variables).ok_or_else(key_missing)?,
             password: self.node.open(&settings.target.key).ok_or_else(key_missing)?,
+            cluster: lineage.map(|lineage| self.cluster_id(lineage)),
         })
     }
 
@@ -211,6 +238,7 @@ impl Workloads {
             workload: Some(workload.clone()),
             variables: self.node.open(&view.variables).ok_or_else(key_missing)?,
             password: self.node.open(&view.password).ok_or_else(key_missing)?,
+            cluster: view.maintenance.map(|maintenance| self.cluster_id(&maintenance.lineage)),
         };
         Ok((repository, view.may_create))
     }

@@ -1,12 +1,13 @@
 //! The cluster's format level: which commands it allows, and how it is raised.
 
-use postroad_core::{codec, level::Level};
+use postroad_core::{codec, level::Level, time::WallTime};
 
 use super::{Change, ClusterState};
 use crate::{
     command::Command,
     id::NodeId,
     refusal::{Refusal, code},
+    workload::backup::lineage::Lineage,
 };
 
 /// The hint that explains how to raise the level.
@@ -48,7 +49,7 @@ impl ClusterState {
         Ok(level)
     }
 
-    pub(super) fn level_raise(&mut self, level: Level, last_node: NodeId) -> Result<Change, Refusal> {
+    pub(super) fn level_raise(&mut self, now: WallTime, level: Level, last_node: NodeId) -> Result<Change, Refusal> {
         if level <= self.level {
             return Ok(Change::None(None));
         }
@@ -56,6 +57,10 @@ impl ClusterState {
         if let Some((_, joined)) = self.nodes.iter().find(|(node, _)| **node > last_node) {
             let message = format!("{} has just joined, and is not known to read format level {level}", joined.name);
             return Err(Refusal::new(code::LEVEL_TOO_LOW, message, UPGRADE));
+        }
+        if self.level < Level(5) && level >= Level(5) {
+            let restored = self.restore.as_ref().map(|restore| restore.at);
+            self.workloads.backups.lineage = Lineage::of_upgraded(now, restored);
         }
         self.level = level;
         Ok(Change::made(format!("format level raised to {level}: every node needs {}", level.releases())))

@@ -12,6 +12,7 @@ use serde::{Deserialize, Serialize};
 pub use self::snapshot_id::{is_same_snapshot, is_snapshot_id};
 use self::{
     contents::{Baseline, Contents, HeldBackup},
+    lineage::Lineage,
     verification::{CheckOutcome, DataPart, Verification},
 };
 use crate::{
@@ -22,6 +23,7 @@ use crate::{
 pub mod contents;
 pub mod history;
 mod images;
+pub mod lineage;
 pub mod location;
 pub mod scheduler;
 mod snapshot_id;
@@ -34,6 +36,9 @@ pub struct Backups {
     pub settings: Option<BackupSettings>,
     /// The backups of the cluster's own state.
     pub cluster: BackupLog,
+    /// This stays while backups are off.
+    #[serde(default, with = "Since::<5>")]
+    pub lineage: Lineage,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -101,6 +106,7 @@ pub struct Maintenance {
     pub last: Option<String>,
     /// The snapshot that must not be removed.
     pub held: Option<String>,
+    pub lineage: Lineage,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -229,7 +235,7 @@ impl BackupError {
 
 impl BackupLog {
     #[must_use]
-    pub fn maintenance(&self, target: &BackupTarget) -> Maintenance {
+    pub fn maintenance(&self, target: &BackupTarget, lineage: &Lineage) -> Maintenance {
         let verification = &self.verification;
         Maintenance {
             part: verification.next_part(target.verify_days),
@@ -237,15 +243,16 @@ impl BackupLog {
             is_corrupt: verification.damage.as_ref().is_some_and(|open| !open.damage.is_located),
             last: self.last.as_ref().map(|last| last.made.snapshot.clone()),
             held: None,
+            lineage: lineage.clone(),
         }
     }
 }
 
 impl WorkloadBackups {
     #[must_use]
-    pub fn maintenance(&self, target: &BackupTarget) -> Maintenance {
+    pub fn maintenance(&self, target: &BackupTarget, lineage: &Lineage) -> Maintenance {
         let held = self.held.as_ref().map(|held| held.backup.snapshot.clone());
-        Maintenance { held, ..self.log.maintenance(target) }
+        Maintenance { held, ..self.log.maintenance(target, lineage) }
     }
 }
 

@@ -328,9 +328,9 @@ fn archivists(records: &WorkloadRecords, node: NodeId, level: Level) -> BTreeMap
     if level < Level(4) {
         return BTreeMap::new();
     }
-    let settings = records.backups.settings.as_ref();
     let all = records.workloads.iter();
-    all.filter_map(|(name, record)| Some((name.clone(), record.archivist_view(node, settings, level)?))).collect_map()
+    all.filter_map(|(name, record)| Some((name.clone(), record.archivist_view(node, &records.backups, level)?)))
+        .collect_map()
 }
 
 fn original(record: &WorkloadRecord, node: NodeId) -> Option<OriginalView> {

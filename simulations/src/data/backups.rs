@@ -86,7 +86,7 @@ impl BackupStore for SimDataHost {
     }
 
     fn back_up(&self, repository: Repository, content: BackupContent) -> BackupFuture<MadeBackup> {
-        let BackupContent { data, is_staged, taken, .. } = content;
+        let BackupContent { data, is_staged, taken, run } = content;
         let host = self.host;
         let directory = if is_staged { scratch(&data.workload, "stage") } else { String::new() };
         let roots = places(&directory, &root_names(&data));
@@ -100,8 +100,9 @@ impl BackupStore for SimDataHost {
                 truth.find("data-backup", format!("the backup from {host:?} shows no moment: {why}"));
             }
             let contents = Contents { roots: files.sizes(&data.roots), ..Contents::default() };
-            let made =
-                truth.storage.add(&repository, SimBackup { taken, host, files, is_spoiled, is_incomplete: false })?;
+            let cluster = repository.cluster.clone();
+            let backup = SimBackup { taken, host, files, is_spoiled, is_incomplete: false, run, cluster };
+            let made = truth.storage.add(&repository, backup)?;
             Ok(MadeBackup { contents: Some(Box::new(contents)), ..made })
         })
     }
@@ -110,7 +111,7 @@ impl BackupStore for SimDataHost {
         &self,
         repository: Repository,
         document: BackupDocument,
-        _run: Version,
+        run: Version,
     ) -> BackupFuture<MadeBackup> {
         let backup = SimBackup {
             taken: document.time,
@@ -118,6 +119,8 @@ impl BackupStore for SimDataHost {
             files: Image::default(),
             is_spoiled: false,
             is_incomplete: false,
+            run,
+            cluster: repository.cluster.clone(),
         };
         self.call_after(CALL_TAKES, move |truth| truth.storage.add(&repository, backup))
     }
@@ -175,7 +178,13 @@ impl BackupStore for SimDataHost {
         self.call_after(CALL_TAKES, move |truth| {
             let stored = truth.storage.open(&repository, false)?.iter();
             Ok(stored
-                .map(|(id, backup)| Snapshot { id: id.clone(), taken: backup.taken, ..Snapshot::default() })
+                .map(|(id, backup)| Snapshot {
+                    id: id.clone(),
+                    taken: backup.taken,
+                    run: Some(backup.run),
+                    cluster: backup.cluster.clone(),
+                    ..Snapshot::default()
+                })
                 .collect())
         })
     }

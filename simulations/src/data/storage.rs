@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use postroad_actors::ports::backup::Repository;
 use postroad_cluster::{
-    id::Name,
-    workload::backup::{BackupCause, BackupError, BackupResult, MadeBackup},
+    id::{Name, Version},
+    workload::backup::{BackupCause, BackupError, BackupResult, MadeBackup, lineage::ClusterId},
 };
 use postroad_core::time::WallTime;
 use postroad_trust::SecretValue;
@@ -25,6 +25,8 @@ pub struct SimBackup {
     pub is_spoiled: bool,
     /// Whether the storage has lost some of its data.
     pub is_incomplete: bool,
+    pub run: Version,
+    pub cluster: Option<ClusterId>,
 }
 
 /// A repository's snapshots by ID. IDs increase over time.

@@ -180,12 +180,9 @@ impl ApiState {
             }
             Task::ListBackups { workload } => Box::pin(list_backups(Arc::clone(workloads), workload)),
             Task::ListClusterBackups => {
-                let settings = self.consensus()?.state().workloads.backups.settings.clone();
+                let state = self.consensus()?.state();
                 let workloads = Arc::clone(workloads);
-                Box::pin(async move {
-                    let Some(settings) = settings else { return Ok(json!([])) };
-                    describe_snapshots(workloads.cluster_snapshots(&settings).await)
-                })
+                Box::pin(async move { describe_snapshots(workloads.cluster_snapshots(&state).await) })
             }
             Task::ExportProject { workload } => {
                 let exporting =
@@ -227,8 +224,8 @@ fn describe_snapshots(snapshots: Result<Vec<Snapshot>, BackupError>) -> Result<V
         failure.details(json!({ "cause": BackupFault::from(error.cause) }))
     })?;
     let mut listed = Vec::new();
-    for Snapshot { id, taken, bytes, files, .. } in snapshots {
-        listed.push(ListedBackup { snapshot: id, taken, bytes, files });
+    for Snapshot { id, taken, bytes, files, is_foreign, .. } in snapshots {
+        listed.push(ListedBackup { snapshot: id, taken, bytes, files, is_foreign });
     }
     Ok(json!(listed))
 }

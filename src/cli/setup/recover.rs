@@ -101,7 +101,7 @@ impl Command {
         let (fleet, backup) = if let Some(fleet) = ask(&controls)? {
             (fleet, None)
         } else {
-            let backup = self.source.open(cluster, &seen, self.yes)?;
+            let backup = self.source.open(cluster, self.authority.as_deref(), &seen, self.yes)?;
             (Fleet::of_backup(&backup), Some(backup))
         };
         let context_names: Vec<&Name> = saved.iter().flat_map(|saved| &saved.hosts).map(|host| &host.node).collect();

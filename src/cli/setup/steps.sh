@@ -167,12 +167,12 @@ alone)
     quietly systemctl start postroad
     ;;
 backup)
-    # The input has restic's variables, which must not show in a list of processes.
+    # The arguments are a command of restic. The input has its variables, which must not show in a list of processes.
     while IFS= read -r variable; do export "${variable?}"; done
     new=$(mktemp)
     # This only reads, so a corrected command need not wait for it. Newer restics try a wrong address for 15 minutes.
     exec 9>&-
-    said=$(timeout 60 restic --no-cache --no-lock dump latest /cluster.backup 2>&1 >"$new") ||
+    said=$(timeout 60 restic --no-cache --no-lock "$@" 2>&1 >"$new") ||
         fail "${said:-the location has not answered within a minute}"
     printf '\n@postroad backup %s\n' "$(od -An -v -tx1 <"$new" | tr -d ' \n')"
     ;;

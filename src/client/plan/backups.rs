@@ -70,7 +70,7 @@ fn replace_missing_last(backup: &mut BackupStatus, listed: &[ListedBackup], now:
     if listed.iter().any(|listed| is_same_snapshot(&listed.snapshot, &last.snapshot)) {
         return false;
     }
-    backup.last = listed.last().map(|newest| LastBackupStatus {
+    backup.last = listed.iter().rfind(|listed| !listed.is_foreign).map(|newest| LastBackupStatus {
         snapshot: newest.snapshot.clone(),
         taken: newest.taken,
         age_seconds: now.since(newest.taken).as_secs(),

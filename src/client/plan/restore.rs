@@ -34,7 +34,7 @@ const START_MAX: Duration = Duration::from_mins(2);
 pub fn backups(client: &Client, name: &Name, host: &str, now: WallTime) -> Result<Vec<Moment>, Failure> {
     let listed: Vec<ListedBackup> = jobs::run(client, host, Task::ListBackups { workload: name.clone() })?;
     let mut moments = Vec::new();
-    for ListedBackup { snapshot, taken, bytes, files } in listed {
+    for ListedBackup { snapshot, taken, bytes, files, is_foreign } in listed {
         // The cluster would refuse any other id, and whatever is listed must be restorable.
         if is_snapshot_id(&snapshot) {
             moments.push(Moment {
@@ -46,6 +46,7 @@ pub fn backups(client: &Client, name: &Name, host: &str, now: WallTime) -> Resul
                 snapshot: Some(snapshot),
                 bytes,
                 files,
+                is_foreign,
                 ..Moment::default()
             });
         }

@@ -36,6 +36,7 @@ use postroad_trust::SecretValue;
 use rustix::time::{ClockId, clock_gettime};
 use tokio::{process::Command, task::spawn_blocking};
 
+pub use self::output::parse_snapshots;
 pub(super) use self::{
     causes::failure,
     output::Contents,
@@ -408,7 +409,7 @@ impl Restic {
     async fn snapshots_with(&self, tag: &str) -> Result<Vec<Snapshot>, BackupError> {
         let call = Call::new(Pace::Brief, &["snapshots", "--json", "--no-lock"]);
         let answer = self.ask(call.with(format!("--host={}", self.host)).with(format!("--tag={tag}"))).await?;
-        output::snapshots(&answer).ok_or_else(output::unreadable)
+        parse_snapshots(&answer).ok_or_else(output::unreadable)
     }
 
     /// Reads the list of a snapshot's files, and refuses one that is not safe to restore.
@@ -457,6 +458,7 @@ mod tests {
             workload: None,
             variables: SecretValue::new(variables.as_bytes().to_vec()),
             password: SecretValue::new(b"the password".to_vec()),
+            cluster: None,
         }
     }
 

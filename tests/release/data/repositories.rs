@@ -162,16 +162,30 @@ fn a_backup_of_a_bare_mount_point_raises_an_alert_and_holds_the_last_full_one() 
 }
 
 #[test]
-fn retention_removes_old_snapshots_of_release_0_4() {
+fn the_snapshots_of_another_cluster_are_neither_expired_nor_the_latest() {
     let Some(site) = Site::start("restic") else { return };
-    for time in ["2020-01-01 01:00:00", "2020-01-01 02:00:00", "2020-01-01 03:00:00"] {
+    let listed = site.storage.restic(Some("app")).args(["snapshots", "--json"]).output().unwrap().stdout;
+    let listed: Value = serde_json::from_slice(&listed).unwrap();
+    let mut tags = listed[0]["tags"].as_array().unwrap().iter().filter_map(Value::as_str);
+    let own = tags.find(|tag| tag.starts_with("cluster:")).unwrap();
+    let add_snapshot = |cluster: &str, options: &[&str]| {
         let mut restic = site.storage.restic(Some("app"));
-        restic.args(["backup", "--host=app", "--tag=postroad", "--time", time]).arg(site.fleet.data(0));
+        restic.args(["backup", "--host=app", "--tag=postroad", "--tag", cluster]).args(options).arg(site.fleet.data(0));
         assert!(restic.output().unwrap().status.success());
+    };
+    for time in ["2020-01-01 01:00:00", "2020-01-01 02:00:00", "2020-01-01 03:00:00"] {
+        add_snapshot(own, &["--time", time]);
+        add_snapshot("cluster:rehearsal-0", &["--time", time]);
     }
     let page = site.hosts().say(0, "backups run app").done();
     assert!(page["workloads"]["app"]["last"]["warning"].is_null(), "{page}");
-    assert_eq!(site.hosts().say(0, "workload restore app").done()["moments"].as_array().unwrap().len(), 4);
+    add_snapshot("cluster:rehearsal-0", &[]);
+
+    let list = site.hosts().say(0, "workload restore app").done();
+    let (foreign, own): (Vec<_>, Vec<_>) =
+        list["moments"].as_array().unwrap().iter().partition(|moment| moment["is_foreign"] == true);
+    assert_eq!([foreign.len(), own.len()], [4, 4], "{list}");
+    site.assert_healthy_and_restorable();
 }
 
 #[test]

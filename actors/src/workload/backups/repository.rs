@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use postroad_cluster::workload::backup::{
     BackupCause, BackupError, BackupResult, MadeBackup, Maintenance, history, is_same_snapshot,
+    lineage::Writer,
     verification::{CheckOutcome, Damage, DataPart},
 };
 
@@ -81,12 +82,19 @@ impl OpenRepository {
     }
 
     async fn expire(&self, made: &mut MadeBackup) -> Result<(), BackupError> {
-        let snapshots = self.store.snapshots(self.repository.clone()).await?;
+        let mut snapshots = self.store.snapshots(self.repository.clone()).await?;
         if let Some(last) = self.maintenance.as_ref().and_then(|maintenance| maintenance.last.as_ref())
             && !self.is_repair_requested()
             && !snapshots.iter().any(|snapshot| is_same_snapshot(&snapshot.id, last))
         {
             add_warning(made, "the previous backup was missing: something other than Postroad deleted it");
+        }
+        match (self.repository.cluster.clone(), &self.maintenance) {
+            (Some(id), Some(maintenance)) => {
+                let writer = Writer { id, lineage: maintenance.lineage.clone() };
+                snapshots.retain(|snapshot| writer.has_written(snapshot));
+            }
+            _ => snapshots.retain(|snapshot| snapshot.cluster.is_none()),
         }
         let expired = history::expired(&snapshots, &made.snapshot, self.held());
         self.store.expire(self.repository.clone(), expired).await

@@ -160,6 +160,8 @@ pub struct ListedBackup {
     pub taken: WallTime,
     pub bytes: Option<u64>,
     pub files: Option<u64>,
+    /// Whether another cluster wrote it, while this one has backups of its own.
+    pub is_foreign: bool,
 }
 
 /// What `workload restore` and `workload data --release` ask for.

@@ -2,6 +2,8 @@
 
 use std::collections::BTreeSet;
 
+use postroad_core::level::Level;
+
 use super::{Comparison, ForcedRemoval, Hooks, Stage};
 use crate::{
     capability::Entry,
@@ -63,6 +65,9 @@ impl Hooks for Workload {
     fn resume_from_backup(&self, state: &mut ClusterState, entry: Entry) {
         removal::raise_placement_epochs(&mut state.workloads, entry);
         removal::doubt_owners(&mut state.workloads, entry);
+        if state.level >= Level(5) {
+            state.workloads.backups.lineage.branch(entry.at);
+        }
     }
 
     fn compare(&self, comparison: &mut Comparison<'_>) {

@@ -10,7 +10,7 @@ use crate::{
     id::{NodeId, Version},
     sealed::Sealed,
     workload::{
-        backup::{BackupResult, BackupSettings, Maintenance},
+        backup::{BackupResult, Backups, Maintenance},
         data::DataRoot,
         record::{ProgramSpec, WorkloadRecord},
         restore::{RestoreOrder, RestoreResult},
@@ -202,7 +202,7 @@ impl WorkloadRecord {
     pub(in crate::workload) fn archivist_view(
         &self,
         node: NodeId,
-        settings: Option<&BackupSettings>,
+        backups: &Backups,
         level: Level,
     ) -> Option<ArchivistView> {
         let host = self.backup_host();
@@ -220,19 +220,19 @@ impl WorkloadRecord {
             max_pause: self.spec.data.max_pause(),
             earlier_ages: self.spec.data.earlier_ages(),
             released: released.map(|(_, taken)| *taken).collect(),
-            repository: if is_host || is_standby { self.repository_view(settings, level) } else { None },
+            repository: if is_host || is_standby { self.repository_view(backups, level) } else { None },
             errand: self.errand_for(node),
         })
     }
 
-    fn repository_view(&self, settings: Option<&BackupSettings>, level: Level) -> Option<RepositoryView> {
-        let target = &settings?.target;
+    fn repository_view(&self, backups: &Backups, level: Level) -> Option<RepositoryView> {
+        let target = &backups.settings.as_ref()?.target;
         Some(RepositoryView {
             location: target.location.clone(),
             variables: target.variables.clone(),
             password: self.backups.password.clone()?,
             may_create: self.backups.log.last.is_none(),
-            maintenance: (level >= Level(5)).then(|| self.backups.maintenance(target)),
+            maintenance: (level >= Level(5)).then(|| self.backups.maintenance(target, &backups.lineage)),
         })
     }
 

@@ -8,7 +8,7 @@ use std::{
 
 use postroad_core::{collect::StableSort as _, time::WallTime};
 
-use super::snapshot_id::is_same_snapshot;
+use super::{lineage::ClusterId, snapshot_id::is_same_snapshot};
 use crate::id::Version;
 
 const DAY_MS: u64 = 24 * 3_600_000;
@@ -36,6 +36,10 @@ pub struct Snapshot {
     /// The log entry that started it, which orders a cluster's snapshots whatever its clocks said. Release 0.4.0 did not
     /// record this.
     pub run: Option<Version>,
+    /// The cluster that wrote it, from format level 5.
+    pub cluster: Option<ClusterId>,
+    /// Whether it belongs to another cluster, so that it is restored only by its id.
+    pub is_foreign: bool,
 }
 
 /// Whether a time was read from a clock that was ahead.

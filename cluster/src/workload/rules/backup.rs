@@ -11,7 +11,7 @@ use crate::{
     workload::{
         backup::{
             BackupAction, BackupError, BackupLog, BackupResult, BackupRun, BackupSettings, BackupStep, BackupTarget,
-            Backups, FailedBackup, LastBackup, MadeBackup, WorkloadBackups,
+            FailedBackup, LastBackup, MadeBackup, WorkloadBackups,
             contents::{Baseline, Contents, DataLoss, HeldBackup, Totals},
             is_same_snapshot, location,
             verification::{CheckOutcome, Verification},
@@ -117,7 +117,8 @@ fn set(records: &mut WorkloadRecords, entry: Entry, target: BackupTarget) -> Res
 }
 
 fn forget_all(records: &mut WorkloadRecords) {
-    records.backups = Backups::default();
+    records.backups.settings = None;
+    records.backups.cluster = BackupLog::default();
     for known in records.workloads.values_mut() {
         *known.backups = WorkloadBackups::default();
     }

@@ -14,6 +14,7 @@ use postroad_cluster::{
             BackupAction, BackupCause, BackupError, BackupResult, BackupStep, BackupTarget, MadeBackup,
             WorkloadBackups,
             contents::{Contents, RootSize, Totals},
+            lineage::Ancestor,
             scheduler::{Agreed, next_due},
         },
         change::ReplicaOrder,
@@ -303,4 +304,14 @@ fn a_backup_is_due_as_soon_as_a_clock_that_was_ahead_is_reset() {
     assert!(due(&bench) > ahead, "backups must not repeat without pause while the cluster's time is ahead");
     bench.apply(Action::TimeReset).unwrap();
     assert!(due(&bench) <= now.after(Duration::from_hours(24)));
+}
+
+#[test]
+fn a_restored_cluster_is_a_new_writer_also_after_backups_were_turned_off() {
+    let (mut bench, _) = backing_up();
+    bench.restore(bench.state.clone());
+    bench.act(WorkloadAction::Backup(BackupAction::Disable)).unwrap();
+    let lineage = &bench.state.workloads.backups.lineage;
+    assert_eq!(lineage.restored, bench.state.restore.as_ref().unwrap().at);
+    assert_eq!(lineage.ancestors, [Ancestor { restored: Some(WallTime(0)), until: lineage.restored }]);
 }

@@ -117,7 +117,7 @@ fn records() -> WorkloadRecords {
     let last = LastOwner { added: Version(3), node: NodeId(2), outdated: [NodeId(3)].into(), roots: vec![root()] };
     let last_owners = [(name("api"), last)].into();
     WorkloadRecords {
-        backups: Backups { settings, cluster },
+        backups: Backups { settings, cluster, ..Backups::default() },
         last_owners,
         switched_off: [NodeId(4)].into(),
         ..WorkloadRecords::default()

@@ -54,7 +54,16 @@ impl Authority {
         render(&header, &content).into_bytes()
     }
 
-    /// Decrypts a sealed authority.
+    /// The fingerprint that a sealed authority's header states. Only [`Authority::unseal`] proves it.
+    ///
+    /// # Errors
+    /// If the file is not an intact authority.
+    #[doc(hidden)]
+    pub fn stated_fingerprint(file: &[u8]) -> Result<String, TrustError> {
+        Ok(parse(file)?.0.fingerprint)
+    }
+
+    /// Opens a sealed authority.
     ///
     /// # Errors
     /// - [`TrustError::AuthorityFileForeign`] if the file is not a sealed authority

@@ -77,6 +77,7 @@ impl ApiState {
             workload: None,
             variables: variables.clone(),
             password: key.clone(),
+            cluster: None,
         };
         let was_missing = self.open_cluster_repository(repository).await?;
         if is_same && !was_missing && !lacks_repository(&state) {

@@ -9,9 +9,16 @@ use std::{
 use clap::Args;
 use postroad_actors::recovery::backup::Backup;
 use postroad_api::types::recovery::BackupDocument;
-use postroad_cluster::{id::Name, workload::backup::location};
-use postroad_host::{input, output::errors::Failure};
-use postroad_services::workload::repository_with_login;
+use postroad_cluster::{
+    id::Name,
+    limits::AUTHORITY_FILE_BYTES_MAX,
+    workload::backup::{lineage::latest_for_recovery, location},
+};
+use postroad_host::{
+    input,
+    output::{errors::Failure, format::now},
+};
+use postroad_services::workload::{parse_snapshots, repository_with_login};
 use postroad_trust::Authority;
 
 use super::plan::{Loss, refused};
@@ -19,7 +26,7 @@ use crate::cli::{
     backup::file,
     backups::input::{read_key, read_variables},
     confirm,
-    contexts::saved::Saved,
+    contexts::saved::{self, Saved},
     init::remote,
     setup::{
         fitness::unfit,
@@ -49,7 +56,13 @@ pub(super) struct Opened {
 }
 
 impl Source {
-    pub(super) fn open(&self, cluster: &Name, seen: &[Seen], yes: bool) -> Result<Opened, Failure> {
+    pub(super) fn open(
+        &self,
+        cluster: &Name,
+        authority: Option<&Path>,
+        seen: &[Seen],
+        yes: bool,
+    ) -> Result<Opened, Failure> {
         let Some(place) = &self.backups else {
             if seen.iter().all(|host| host.is_named) && Saved::read(cluster)?.is_none() {
                 let hint = format!(
@@ -66,7 +79,11 @@ impl Source {
             return Err(Failure::unreachable(message).hint(hint));
         };
         let path = input::expand_home(Path::new(place)).unwrap_or_else(|_| place.into());
-        let bytes = if path.is_file() { file::read(&path)? } else { self.fetch(place, seen, yes)? };
+        let bytes = if path.is_file() {
+            file::read(&path)?
+        } else {
+            self.fetch(place, &stated_fingerprint(cluster, authority)?, seen, yes)?
+        };
         let (document, backup) = file::open_with_key(&bytes, place, self.key_file.as_deref())?;
         if document.cluster != *cluster {
             let message = format!("{place} has a backup of {}, not of {cluster}", document.cluster);
@@ -76,7 +93,7 @@ impl Source {
     }
 
     /// A new host reads the backup, because only the hosts need restic, and only they may have the directory mounted.
-    fn fetch(&self, place: &str, seen: &[Seen], yes: bool) -> Result<Vec<u8>, Failure> {
+    fn fetch(&self, place: &str, fingerprint: &str, seen: &[Seen], yes: bool) -> Result<Vec<u8>, Failure> {
         location::check(place)?;
         let key_file = self.key_file.as_deref().ok_or_else(|| {
             Failure::usage("the backups open only with their key").hint("Add --key-file with the file of backups set")
@@ -113,9 +130,44 @@ impl Source {
             let _ = writeln!(lines, "{name}={value}");
         }
         let what = "read the cluster's backup";
-        let facts = shell::run(target, what, &["backup"], lines.as_bytes())?;
-        facts.bytes("backup").ok_or_else(|| shell::failed(target, what, b"the backup did not arrive"))
+        let restic = |step: &[&str]| {
+            let facts = shell::run(target, what, step, lines.as_bytes())?;
+            facts.bytes("backup").ok_or_else(|| shell::failed(target, what, b"the backup did not arrive"))
+        };
+        let listed = parse_snapshots(&restic(&["backup", "snapshots", "--json", "--tag=postroad"])?);
+        let snapshots =
+            listed.ok_or_else(|| shell::failed(target, what, b"restic's list of snapshots is unreadable"))?;
+        let Some(chosen) = latest_for_recovery(snapshots.clone(), fingerprint, now()) else {
+            let message = format!("{place} has no backup of the cluster with this authority");
+            return Err(refused(message, "Check --backups and --authority"));
+        };
+        if let Some(other) =
+            snapshots.iter().rfind(|other| other.cluster != chosen.cluster && other.taken > chosen.taken)
+        {
+            say(&format!(
+                "Using the snapshot {}. The newer snapshot {} belongs to another cluster, such as a rehearsal",
+                &chosen.id[..8],
+                &other.id[..8]
+            ));
+        }
+        restic(&["backup", "dump", &chosen.id, "/cluster.backup"])
     }
+}
+
+/// The fingerprint in the authority's file, which identifies the cluster's snapshots. Reading it needs no passphrase.
+fn stated_fingerprint(cluster: &Name, given: Option<&Path>) -> Result<String, Failure> {
+    let saved = Saved::read(cluster)?.and_then(|saved| saved.authority);
+    let path = match given.map(Path::to_owned).or(saved) {
+        Some(path) => path,
+        None => saved::directory()?.join(format!("{cluster}.authority")),
+    };
+    let unreadable = |why: String| {
+        Failure::failed("AUTHORITY_UNREADABLE", format!("could not read the authority {}: {why}", path.display()))
+            .hint("Name its file with --authority")
+    };
+    let text =
+        input::read_text(&path, AUTHORITY_FILE_BYTES_MAX as u64).map_err(|error| unreadable(error.to_string()))?;
+    Authority::stated_fingerprint(text.as_bytes()).map_err(|error| unreadable(error.to_string()))
 }
 
 /// Takes the plan's [`Step::Restore`], if an earlier run has not.

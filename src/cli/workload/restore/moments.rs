@@ -143,10 +143,11 @@ impl<'a> Moments<'a> {
     }
 
     /// The files that a restore has replaced are what the operator wanted to get away from, so a time never means them.
-    /// It never means a damaged backup either.
+    /// It never means a damaged backup or that of another cluster either.
     fn latest_until(&self, time: Option<WallTime>) -> Result<&Moment, Failure> {
         let name = &self.status.name;
-        let is_eligible = |moment: &&Moment| moment.kind != MomentKind::BeforeRestore && !moment.is_damaged;
+        let is_eligible =
+            |moment: &&Moment| moment.kind != MomentKind::BeforeRestore && !moment.is_damaged && !moment.is_foreign;
         let timed: Vec<&Moment> = self.all.iter().filter(is_eligible).collect();
         if let Some(chosen) = timed.iter().copied().find(|moment| time.is_none_or(|time| moment.taken <= time)) {
             self.check_no_backup_is_closer(chosen)?;

@@ -155,7 +155,8 @@ impl SystemData {
             let what = format!("could not encrypt the cluster's backup: {error}");
             failure(BackupCause::Other, &what, "Give postroad backups set a key file with one line of text")
         })?;
-        let tags = Tags { bytes: Some(bytes.len() as u64), files: None, run: Some(run) };
+        let tags =
+            Tags { bytes: Some(bytes.len() as u64), files: None, run: Some(run), cluster: repository.cluster.clone() };
         restic.back_up_bytes(CLUSTER_FILE, &bytes, taken, &tags).await
     }
 }

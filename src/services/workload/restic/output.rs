@@ -92,14 +92,23 @@ impl ListedSnapshot {
     fn into_snapshot(self) -> Option<Snapshot> {
         let time = OffsetDateTime::parse(&self.time, &Rfc3339).ok()?;
         let taken = WallTime(u64::try_from(time.unix_timestamp_nanos() / 1_000_000).ok()?);
-        let Tags { bytes, files, run } = Tags::parse(&self.tags.unwrap_or_default());
+        let Tags { bytes, files, run, cluster } = Tags::parse(&self.tags.unwrap_or_default());
         let bytes = bytes.or(self.summary.and_then(|summary| summary.total_bytes_processed));
-        is_snapshot_id(&self.id).then_some(Snapshot { id: self.id, taken, bytes, files, run })
+        is_snapshot_id(&self.id).then_some(Snapshot {
+            id: self.id,
+            taken,
+            bytes,
+            files,
+            run,
+            cluster,
+            is_foreign: false,
+        })
     }
 }
 
-/// Reads the answer of `snapshots`, and puts the oldest first.
-pub(super) fn snapshots(answer: &[u8]) -> Option<Vec<Snapshot>> {
+/// Reads the output of `restic snapshots --json`, and puts the oldest first.
+#[must_use]
+pub fn parse_snapshots(answer: &[u8]) -> Option<Vec<Snapshot>> {
     let listed: Option<Vec<ListedSnapshot>> = serde_json::from_slice(answer).ok()?;
     let mut snapshots: Vec<Snapshot> = listed.into_iter().flatten().filter_map(ListedSnapshot::into_snapshot).collect();
     snapshots.stable_sort_by_key(|snapshot| snapshot.taken);
@@ -212,11 +221,11 @@ mod tests {
             {"time":"2026-01-03T03:04:05.678Z","tags":["postroad"],"summary":{"total_bytes_processed":9},"id":"35c0d3d2"},
             {"time":"2026-01-02T04:04:05.678+01:00","hostname":"shop","tags":["postroad"],"id":"fd4a5470"},
             {"time":"0001-01-01T00:00:00Z","id":"7d22991e"}]"#;
-        let listed = snapshots(answer).unwrap();
+        let listed = parse_snapshots(answer).unwrap();
         assert_eq!(listed[0], Snapshot { id: "fd4a5470".to_owned(), taken: TAKEN, ..Snapshot::default() });
         assert_eq!((listed.len(), listed[1].bytes), (2, Some(9)));
-        assert_eq!(snapshots(b"[]\n"), Some(Vec::new()));
-        assert_eq!(snapshots(b""), None);
+        assert_eq!(parse_snapshots(b"[]\n"), Some(Vec::new()));
+        assert_eq!(parse_snapshots(b""), None);
         assert_eq!(time_argument(TAKEN), "2026-01-02 03:04:05.678");
         assert_eq!(time_argument(WallTime(0)), "1970-01-01 00:00:00");
     }
@@ -225,7 +234,7 @@ mod tests {
     fn the_size_in_the_tags_goes_before_the_summary() {
         let answer = br#"[{"time":"2026-01-03T03:04:05Z","tags":["postroad","bytes:7","files:2"],"id":"9c0614de",
             "summary":{"total_bytes_processed":9}}]"#;
-        let listed = snapshots(answer).unwrap();
+        let listed = parse_snapshots(answer).unwrap();
         assert_eq!([listed[0].bytes, listed[0].files], [Some(7), Some(2)]);
     }
 

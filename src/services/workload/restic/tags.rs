@@ -3,7 +3,7 @@
 
 use std::{ffi::OsString, str::FromStr};
 
-use postroad_cluster::id::Version;
+use postroad_cluster::{id::Version, workload::backup::lineage::ClusterId};
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(in crate::workload) struct Tags {
@@ -12,6 +12,7 @@ pub(in crate::workload) struct Tags {
     pub(in crate::workload) files: Option<u64>,
     /// The log entry that started the backup.
     pub(in crate::workload) run: Option<Version>,
+    pub(in crate::workload) cluster: Option<ClusterId>,
 }
 
 fn value<T: FromStr>(tags: &[String], name: &str) -> Option<T> {
@@ -24,13 +25,23 @@ fn argument(name: &str, value: Option<impl ToString>) -> Option<OsString> {
 
 impl Tags {
     pub(super) fn parse(tags: &[String]) -> Self {
-        Self { bytes: value(tags, "bytes"), files: value(tags, "files"), run: value(tags, "run").map(Version) }
+        Self {
+            bytes: value(tags, "bytes"),
+            files: value(tags, "files"),
+            run: value(tags, "run").map(Version),
+            cluster: value(tags, "cluster"),
+        }
     }
 
     /// The options of `restic backup`.
     pub(super) fn arguments(&self) -> impl Iterator<Item = OsString> {
-        [argument("bytes", self.bytes), argument("files", self.files), argument("run", self.run.map(|run| run.0))]
-            .into_iter()
-            .flatten()
+        [
+            argument("bytes", self.bytes),
+            argument("files", self.files),
+            argument("run", self.run.map(|run| run.0)),
+            argument("cluster", self.cluster.as_ref()),
+        ]
+        .into_iter()
+        .flatten()
     }
 }

@@ -26,6 +26,9 @@ pub struct Moment {
     /// Whether a check found that this backup cannot be restored.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub is_damaged: bool,
+    /// Whether another cluster wrote this backup, so that it is restored only by its id.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_foreign: bool,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -143,6 +146,7 @@ impl Moment {
         match &self.node {
             Some(node) => format!("{} on {node}", self.kind.as_str()),
             None if self.is_damaged => format!("damaged {}", self.kind.as_str()),
+            None if self.is_foreign => format!("{} of another cluster", self.kind.as_str()),
             None => self.kind.as_str().to_owned(),
         }
     }

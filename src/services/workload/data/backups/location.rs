@@ -106,6 +106,7 @@ mod tests {
             workload: workload.map(|name| name.parse().unwrap()),
             variables: SecretValue::new(b"{}".to_vec()),
             password: SecretValue::new(b"the password".to_vec()),
+            cluster: None,
         }
     }
 

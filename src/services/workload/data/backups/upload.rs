@@ -146,6 +146,7 @@ impl SystemData {
             bytes: Some(if has_only_images { stored_bytes } else { total.bytes }),
             files: (!has_only_images).then_some(total.files),
             run: Some(content.run),
+            cluster: repository.cluster.clone(),
         };
         let mut made = restic.back_up(&scratch.files(), &paths, content.taken, &tags, pace).await?;
         let run = content.run;

@@ -1,0 +1,223 @@
+//! Which cluster wrote a snapshot. Several clusters may share a location, as during the rehearsal of a restore.
+
+use core::{fmt, str::FromStr};
+use std::collections::BTreeMap;
+
+use postroad_core::{collect::StableSort as _, time::WallTime};
+use serde::{Deserialize, Serialize};
+
+use super::history::{Snapshot, in_order};
+
+/// The most restores in a row whose earlier snapshots a cluster still inherits.
+const ANCESTORS_MAX: usize = 16;
+
+/// How many digits of an authority's fingerprint identify it.
+const AUTHORITY_DIGITS: usize = 16;
+
+/// Identifies a cluster. A restored cluster has the authority of the original, but counts as a new one.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct ClusterId {
+    authority: String,
+    /// When it was restored, or the epoch for the original.
+    restored: WallTime,
+}
+
+/// Whose snapshots a cluster treats as its own.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Lineage {
+    /// When this cluster was restored, or the epoch for the original.
+    pub restored: WallTime,
+    /// When it reached format level 5. It wrote snapshots without a cluster's id until then.
+    pub untagged_until: Option<WallTime>,
+    /// The clusters from which it was restored, the oldest first.
+    pub ancestors: Vec<Ancestor>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Ancestor {
+    /// When that cluster was restored. `None` stands for the snapshots without a cluster's id.
+    pub restored: Option<WallTime>,
+    /// Its snapshots are inherited up to this time.
+    pub until: WallTime,
+}
+
+/// A cluster's view of a repository that others may write to.
+#[derive(Clone, Debug)]
+pub struct Writer {
+    pub id: ClusterId,
+    pub lineage: Lineage,
+}
+
+impl ClusterId {
+    /// `fingerprint` is that of the cluster's authority, in hexadecimal.
+    #[must_use]
+    pub fn new(fingerprint: &str, restored: WallTime) -> Self {
+        Self { authority: fingerprint.chars().take(AUTHORITY_DIGITS).collect(), restored }
+    }
+}
+
+impl fmt::Display for ClusterId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}-{}", self.authority, self.restored.0)
+    }
+}
+
+impl FromStr for ClusterId {
+    type Err = core::num::ParseIntError;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        let (authority, restored) = text.split_once('-').unwrap_or((text, ""));
+        Ok(Self::new(authority, WallTime(restored.parse()?)))
+    }
+}
+
+impl Lineage {
+    /// The lineage of a cluster that reaches level 5 at `now`. `restored` is the time of its latest restore.
+    pub(crate) fn of_upgraded(now: WallTime, restored: Option<WallTime>) -> Self {
+        // It may come from an old backup of a cluster that had already reached level 5.
+        let original = restored.map(|until| Ancestor { restored: Some(WallTime(0)), until });
+        Self {
+            restored: restored.unwrap_or_default(),
+            untagged_until: Some(now),
+            ancestors: original.into_iter().collect(),
+        }
+    }
+
+    /// Makes this the lineage of a cluster that is restored at `now`.
+    pub(crate) fn branch(&mut self, now: WallTime) {
+        if let Some(until) = self.untagged_until.take() {
+            self.ancestors.push(Ancestor { restored: None, until });
+        }
+        self.ancestors.push(Ancestor { restored: Some(self.restored), until: now });
+        self.ancestors.drain(..self.ancestors.len().saturating_sub(ANCESTORS_MAX));
+        self.restored = now;
+    }
+}
+
+impl Writer {
+    /// Whether this cluster wrote the snapshot. Retention removes no other, since their clusters may still run.
+    #[must_use]
+    pub fn has_written(&self, snapshot: &Snapshot) -> bool {
+        match &snapshot.cluster {
+            Some(cluster) => *cluster == self.id,
+            None => self.lineage.untagged_until.is_some_and(|until| snapshot.taken <= until),
+        }
+    }
+
+    fn has_inherited(&self, snapshot: &Snapshot) -> bool {
+        if snapshot.cluster.as_ref().is_some_and(|cluster| cluster.authority != self.id.authority) {
+            return false;
+        }
+        let restored = snapshot.cluster.as_ref().map(|cluster| cluster.restored);
+        self.lineage.ancestors.iter().any(|ancestor| ancestor.restored == restored && snapshot.taken <= ancestor.until)
+    }
+
+    /// Sorts the snapshots, the oldest first, and marks those of other clusters. A cluster that has none of its own uses
+    /// them all, and marks none.
+    #[must_use]
+    pub fn arrange(&self, snapshots: Vec<Snapshot>, now: WallTime) -> Vec<Snapshot> {
+        let (own, others): (Vec<_>, Vec<_>) =
+            snapshots.into_iter().partition(|snapshot| self.has_written(snapshot) || self.has_inherited(snapshot));
+        let is_foreign = !own.is_empty();
+        let mut arranged = in_order(own, now);
+        for series in by_cluster(others).into_values() {
+            arranged.extend(in_order(series, now).into_iter().map(|snapshot| Snapshot { is_foreign, ..snapshot }));
+        }
+        arranged.stable_sort_by_key(|snapshot| snapshot.taken);
+        arranged
+    }
+}
+
+fn by_cluster(snapshots: Vec<Snapshot>) -> BTreeMap<Option<ClusterId>, Vec<Snapshot>> {
+    let mut series: BTreeMap<_, Vec<Snapshot>> = BTreeMap::new();
+    for snapshot in snapshots {
+        series.entry(snapshot.cluster.clone()).or_default().push(snapshot);
+    }
+    series
+}
+
+/// The snapshot of a cluster's state from which `recover` restores the cluster with this authority.
+///
+/// A restored cluster succeeds the one before it only if that one made no backup after the restore. Otherwise both ran
+/// at the same time, and the restored one was a rehearsal.
+#[must_use]
+pub fn latest_for_recovery(snapshots: Vec<Snapshot>, fingerprint: &str, now: WallTime) -> Option<Snapshot> {
+    let original = ClusterId::new(fingerprint, WallTime(0));
+    let mut chosen: Option<Snapshot> = None;
+    // The untagged snapshots come first, and then each cluster in the order of the restores.
+    for (cluster, series) in by_cluster(snapshots) {
+        let succeeds = match &cluster {
+            None => true,
+            Some(cluster) if cluster.authority != original.authority => false,
+            Some(cluster) => {
+                *cluster == original
+                    || chosen.as_ref().is_none_or(|last| last.cluster.is_none() || last.taken <= cluster.restored)
+            }
+        };
+        if succeeds {
+            chosen = in_order(series, now).pop();
+        }
+    }
+    chosen
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const NOW: WallTime = WallTime(1_000);
+
+    /// Its id is its time. An empty `cluster` stands for a snapshot of release 0.4.0.
+    fn snapshot(cluster: &str, taken: u64) -> Snapshot {
+        Snapshot { id: taken.to_string(), taken: WallTime(taken), cluster: cluster.parse().ok(), ..Snapshot::default() }
+    }
+
+    /// Production `aa` was upgraded at 15. It was rehearsed by a restore at 25, and by the new cluster `bb`.
+    fn shared_repository() -> Vec<Snapshot> {
+        [("", 10), ("aa-0", 20), ("aa-25", 30), ("aa-0", 40), ("aa-25", 50), ("bb-0", 60)]
+            .map(|(cluster, taken)| snapshot(cluster, taken))
+            .into()
+    }
+
+    fn writer(authority: &str, mut lineage: Lineage, restores: &[u64]) -> Writer {
+        for restored in restores {
+            lineage.branch(WallTime(*restored));
+        }
+        Writer { id: ClusterId::new(authority, lineage.restored), lineage }
+    }
+
+    #[test]
+    fn each_cluster_uses_its_own_and_inherited_snapshots_and_expires_only_its_own() {
+        let upgraded = || Lineage::of_upgraded(WallTime(15), None);
+        for (what, writer, used, written) in [
+            ("production", writer("aa", upgraded(), &[]), "10 20 40", "10 20 40"),
+            ("the restored rehearsal", writer("aa", upgraded(), &[25]), "10 20 30 50", "30 50"),
+            ("production after a recovery", writer("aa", upgraded(), &[70]), "10 20 40", ""),
+            ("the same after another", writer("aa", upgraded(), &[70, 80]), "10 20 40", ""),
+            ("the new cluster", writer("bb", Lineage::default(), &[]), "60", "60"),
+            ("a cluster without snapshots", writer("cc", Lineage::default(), &[]), "10 20 30 40 50 60", ""),
+        ] {
+            let arranged = writer.arrange(shared_repository(), NOW);
+            let ids = |wanted: &dyn Fn(&Snapshot) -> bool| {
+                let matching = arranged.iter().filter(|snapshot| wanted(snapshot));
+                matching.map(|snapshot| snapshot.id.as_str()).collect::<Vec<_>>().join(" ")
+            };
+            assert_eq!(ids(&|snapshot| !snapshot.is_foreign), used, "{what}");
+            assert_eq!(ids(&|snapshot| writer.has_written(snapshot)), written, "{what}");
+        }
+    }
+
+    #[test]
+    fn recovery_follows_production_and_not_a_rehearsal() {
+        let chosen = |snapshots: Vec<Snapshot>, authority: &str| {
+            latest_for_recovery(snapshots, authority, NOW).map(|last| last.id)
+        };
+        assert_eq!(chosen(shared_repository(), "aa").as_deref(), Some("40"));
+        assert_eq!(chosen(shared_repository(), "bb").as_deref(), Some("60"));
+        assert_eq!(chosen(shared_repository(), "cc").as_deref(), Some("10"));
+        let mut recovered = shared_repository();
+        recovered.extend([snapshot("aa-70", 75), snapshot("aa-25", 80)]);
+        assert_eq!(chosen(recovered, "aa").as_deref(), Some("75"));
+        assert_eq!(chosen(vec![snapshot("bb-0", 60)], "aa"), None);
+    }
+}
