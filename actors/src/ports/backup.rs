@@ -6,10 +6,13 @@ use postroad_api::types::recovery::BackupDocument;
 pub use postroad_cluster::workload::backup::history::Snapshot;
 use postroad_cluster::{
     id::{Name, Version},
-    workload::backup::{
-        BackupError, MadeBackup,
-        lineage::ClusterId,
-        verification::{Damage, DataPart},
+    workload::{
+        backup::{
+            BackupError, MadeBackup,
+            lineage::ClusterId,
+            verification::{Damage, DataPart},
+        },
+        data::DataRoot,
     },
 };
 use postroad_copier::files::Files;
@@ -67,6 +70,15 @@ pub trait BackupStore: Send + Sync + fmt::Debug + 'static {
     /// lacks. The result has the roots of `data`, of which those that the snapshot lacks are missing. Without any
     /// root, it fails if an image could not be loaded, or if the workload's own images are still lacking.
     fn fetch(&self, repository: Repository, snapshot: String, data: WantedData) -> BackupFuture<Arc<dyn Files>>;
+
+    /// The same with all that the snapshot contains, whichever roots the workload has now. Returns those roots too.
+    fn fetch_all(&self, repository: Repository, snapshot: String, data: WantedData) -> BackupFuture<Download>;
+}
+
+#[derive(Clone, Debug)]
+pub struct Download {
+    pub files: Arc<dyn Files>,
+    pub roots: Vec<DataRoot>,
 }
 
 #[derive(Clone, Debug)]

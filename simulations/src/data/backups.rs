@@ -3,7 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use postroad_actors::ports::{
-    backup::{BackupContent, BackupFuture, BackupStore, Repository, Snapshot},
+    backup::{BackupContent, BackupFuture, BackupStore, Download, Repository, Snapshot},
     data::WantedData,
 };
 use postroad_api::types::recovery::BackupDocument;
@@ -187,6 +187,13 @@ impl BackupStore for SimDataHost {
                 })
                 .collect())
         })
+    }
+
+    /// A simulated workload keeps its roots.
+    fn fetch_all(&self, repository: Repository, snapshot: String, data: WantedData) -> BackupFuture<Download> {
+        let roots = data.roots.clone();
+        let fetching = self.fetch(repository, snapshot, data);
+        Box::pin(async move { Ok(Download { files: fetching.await?, roots }) })
     }
 
     fn fetch(&self, repository: Repository, snapshot: String, data: WantedData) -> BackupFuture<Arc<dyn Files>> {

@@ -6,6 +6,7 @@ use postroad_cluster::{
     id::Version,
     workload::{
         archivist::view::ErrandState,
+        backup::BackupError,
         restore::{RestoreOrder, RestoreSource, Restored},
     },
 };
@@ -14,7 +15,11 @@ use tokio::sync::oneshot;
 
 use super::ErrandRunner;
 use crate::{
-    ports::{data::DataPurpose, sleep},
+    ports::{
+        backup::Download,
+        data::{DataPurpose, WantedData},
+        sleep,
+    },
     workload::replicas::trouble,
 };
 
@@ -34,8 +39,8 @@ impl ErrandRunner {
             return ErrandState::Restored(Ok(Restored::default()));
         }
         let written = match &order.directory {
-            _ if self.view.has_only_images() => self.load_images(order).await,
             Some(directory) => Box::pin(self.write_to_directory(order, directory)).await,
+            None if self.view.has_only_images() => self.load_images(order).await,
             None => Box::pin(self.write_in_place(id, order, writing_allowed)).await,
         };
         self.runner.read_kept(&mut *self.runner.lock_site().await).await;
@@ -67,6 +72,12 @@ impl ErrandRunner {
             store.fetch(repository, snapshot.clone(), self.wanted(DataPurpose::Look)).await
         };
         downloaded.await.map(Some).map_err(|error| Error::Failed(error.reason))
+    }
+
+    async fn download_all(&self, snapshot: &str) -> Result<Download, BackupError> {
+        let (repository, _) = self.runner.workloads.repository(&self.runner.workload)?;
+        let store = self.runner.workloads.backup_store()?;
+        store.fetch_all(repository, snapshot.to_owned(), self.wanted(DataPurpose::Look)).await
     }
 
     /// The download gives the images to this host's engine, and the other hosts get them from there.
@@ -102,13 +113,22 @@ impl ErrandRunner {
 
     async fn write_to_directory(&self, order: &RestoreOrder, directory: &str) -> Result<Vec<String>, Error> {
         let runner = &self.runner;
-        let files = runner.host.open_directory(self.wanted(DataPurpose::Look), directory.to_owned()).await?;
+        // This rejects an unsuitable directory before a download that may take hours.
+        let mut files = runner.host.open_directory(self.wanted(DataPurpose::Look), directory.to_owned()).await?;
         self.announce(ErrandState::Fetching);
-        let download = self.download(order).await?;
+        let mut download = None;
+        let mut lacking = Vec::new();
+        if let RestoreSource::Backup { snapshot } = &order.source {
+            let all = self.download_all(snapshot).await.map_err(|error| Error::Failed(error.reason))?;
+            lacking.extend(self.view.roots.iter().filter(|root| !all.roots.contains(root)).map(ToString::to_string));
+            let wanted = WantedData { roots: all.roots, ..self.wanted(DataPurpose::Look) };
+            files = runner.host.open_directory(wanted, directory.to_owned()).await?;
+            download = Some(all.files);
+        }
 
         let mut site = runner.lock_site().await;
         let mut restore = Restore::begin(&mut site, &files).await?;
-        let lacking = self.fetch(&mut restore, &files, order, download).await?;
+        lacking.extend(self.fetch(&mut restore, &files, order, download).await?);
         self.announce(ErrandState::Writing);
         restore.write_elsewhere(&files).await?;
         Ok(lacking)

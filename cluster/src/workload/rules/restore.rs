@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use postroad_core::time::WallTime;
+use postroad_core::{level::Level, time::WallTime};
 
 use super::refusals::{check_at_rest, name_of};
 use crate::{
@@ -43,7 +43,7 @@ pub(super) fn begin(
         None => check_at_rest(name, known)?,
     }
     let node = known.settled_backup_host().ok_or_else(|| without_host(name, known))?;
-    check_order(name, known, &order)?;
+    check_order(name, known, &order, cluster)?;
     let from = match &order.source {
         RestoreSource::Copy { node } => format!("a copy on {}", name_of(*node, cluster)),
         RestoreSource::Backup { snapshot } => format!("the backup {}", &snapshot[..8]),
@@ -92,7 +92,12 @@ fn without_host(name: &Name, known: &WorkloadRecord) -> Refusal {
     }
 }
 
-fn check_order(name: &Name, known: &WorkloadRecord, order: &RestoreOrder) -> Result<(), Refusal> {
+fn check_order(
+    name: &Name,
+    known: &WorkloadRecord,
+    order: &RestoreOrder,
+    cluster: &dyn ClusterInfo,
+) -> Result<(), Refusal> {
     let exists = match &order.source {
         RestoreSource::Copy { node } => known.has_data() && known.hosts_of_copies().contains(node),
         RestoreSource::Backup { snapshot } => is_snapshot_id(snapshot),
@@ -102,7 +107,11 @@ fn check_order(name: &Name, known: &WorkloadRecord, order: &RestoreOrder) -> Res
         return Err(Refusal::new(code::DATA_NO_COPY, format!("that moment of {name} cannot be restored"), hint));
     }
     let Some(directory) = &order.directory else { return Ok(()) };
-    if !known.has_data() {
+    // Older backups have the volumes that were dropped from the workload since.
+    let mut programs = known.history.revisions.iter().map(|revision| &revision.template.program);
+    let had_data = known.backups.held.is_some() || programs.any(|program| !program.data_roots().is_empty());
+    let may_have_files = known.has_data() || (had_data && cluster.check_level(Level(5)).is_ok());
+    if !may_have_files {
         return Err(Refusal::new(
             code::DATA_NO_COPY,
             format!("the workload {name} has no data to write into a directory; its backups have only images"),

@@ -1,4 +1,4 @@
-//! The backups, restores and earlier copies that level 4 has brought.
+//! The backups, restores and earlier copies that level 4 has brought, and the checks of backups of level 5.
 
 use std::time::Duration;
 
@@ -14,7 +14,10 @@ use postroad_cluster::{
         },
         backup::{
             BackupAction, BackupCause, BackupError, BackupLog, BackupSettings, BackupStep, BackupTarget, Backups,
-            FailedBackup, LastBackup, MadeBackup,
+            FailedBackup, LastBackup, MadeBackup, WorkloadBackups,
+            contents::{Baseline, Contents, DataLoss, HeldBackup, RootSize, Totals},
+            lineage::{Ancestor, Lineage},
+            verification::{CheckOutcome, Damage, DataPart, OpenDamage, Verification},
         },
         change::{Change, Step},
         data::{DataRoot, LastOwner},
@@ -159,7 +162,54 @@ fn report() -> WorkloadReport {
     WorkloadReport { archivists: [(name("api"), archivist)].into(), ..WorkloadReport::default() }
 }
 
+fn check_level_5(golden: &mut Golden) {
+    let level = Level(5);
+    let totals = Totals { files: 4, bytes: 9 };
+    let size = RootSize { root: root(), all: totals, lasting: Totals { files: 3, bytes: 7 }, identity: 11 };
+    let contents = Contents { roots: vec![size], stray_links: Vec::new(), previous_run: Some(Version(7)) };
+    let damage = Damage {
+        reason: "a pack does not exist".to_owned(),
+        incomplete: vec!["0123abcd".to_owned()],
+        corrupt_packs: vec!["4567abcd".to_owned()],
+        is_located: false,
+    };
+    let check = Some(Box::new(CheckOutcome::Damaged(damage.clone())));
+    let made = MadeBackup { check, contents: Some(Box::new(contents.clone())), ..made() };
+    let steps = [(name("api"), BackupStep::Ended { run: Version(8), result: Ok(made) })].into();
+    for (what, action) in [
+        ("set.verify-days", BackupAction::Set(Box::new(BackupTarget { verify_days: Some(90), ..target() }))),
+        ("advance.checked", BackupAction::Advance { settings: Version(5), steps }),
+        ("repair", BackupAction::Repair { workload: Some(name("api")) }),
+        ("release", BackupAction::Release { workload: name("api"), snapshot: "0123abcd".to_owned() }),
+    ] {
+        let action = Action::Capability(WorkloadAction::Backup(action).into());
+        golden.check_since(level, &format!("command.workload.backup.{what}"), &command(action));
+    }
+
+    let mut records = records();
+    records.backups.cluster.verification = Verification {
+        passed: Some(TAKEN),
+        parts_read: 6,
+        skipped: Some("it is locked".to_owned()),
+        damage: Some(OpenDamage { since: TAKEN, part: Some(DataPart { number: 7, count: 30 }), damage }),
+        is_repair_requested: true,
+    };
+    let ancestors = vec![Ancestor { restored: Some(WallTime(0)), until: TAKEN }];
+    records.backups.lineage = Lineage { restored: TAKEN, untagged_until: Some(TAKEN), ancestors };
+    golden.check_since(level, "workload.records.backups.verified", &records);
+
+    let backup = Baseline { snapshot: "0123abcd".to_owned(), taken: TAKEN, run: Version(8), node: NodeId(2), contents };
+    let loss = DataLoss::Shrunk { root: Some(root()), before: totals, after: Totals::default() };
+    let held = Some(HeldBackup { backup, since: TAKEN, loss });
+    let backups = WorkloadBackups { log: records.backups.cluster, held, ..WorkloadBackups::default() };
+    let mut view = view();
+    let repository = view.archivists.values_mut().find_map(|archivist| archivist.repository.as_mut()).unwrap();
+    repository.maintenance = Some(backups.maintenance(&target(), &records.backups.lineage));
+    golden.check_since(level, "workload.view.archivist.maintenance", &view);
+}
+
 pub(super) fn check(golden: &mut Golden) {
+    check_level_5(golden);
     check_commands(golden);
     golden.check_since(LEVEL, "workload.records.backups", &records());
     golden.check_since(LEVEL, "workload.view.archivist", &view());

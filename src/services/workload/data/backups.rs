@@ -14,7 +14,7 @@ mod upload;
 use std::{fs, io, path::Path, sync::Arc, time::Duration};
 
 use postroad_actors::ports::{
-    backup::{BackupContent, BackupFuture, BackupStore, Repository, Snapshot},
+    backup::{BackupContent, BackupFuture, BackupStore, Download, Repository, Snapshot},
     data::WantedData,
 };
 use postroad_api::types::recovery::BackupDocument;
@@ -234,5 +234,10 @@ impl BackupStore for SystemData {
     fn fetch(&self, repository: Repository, snapshot: String, data: WantedData) -> BackupFuture<Arc<dyn Files>> {
         let this = self.clone();
         Box::pin(async move { this.download(&repository, &snapshot, data).await })
+    }
+
+    fn fetch_all(&self, repository: Repository, snapshot: String, data: WantedData) -> BackupFuture<Download> {
+        let this = self.clone();
+        Box::pin(async move { this.download_all(&repository, &snapshot, &data.workload).await })
     }
 }

@@ -12,8 +12,12 @@ use std::{
     time::Duration,
 };
 
-use postroad_actors::ports::{backup::Repository, data::WantedData};
+use postroad_actors::ports::{
+    backup::{Download, Repository},
+    data::WantedData,
+};
 use postroad_cluster::{
+    id::Name,
     printable::printable,
     workload::{
         backup::{BackupCause, BackupError},
@@ -22,6 +26,7 @@ use postroad_cluster::{
     },
 };
 use postroad_copier::files::{Files, Kind, Place, Root};
+use postroad_core::collect::StableSort as _;
 use postroad_host::{output::format::bytes, system::files::SystemFiles};
 use tokio::time::sleep;
 
@@ -38,6 +43,9 @@ use crate::workload::{
 /// How often the disk is looked at during a download. A fast disk takes some hundred MiB in that time.
 const ROOM_INTERVAL: Duration = Duration::from_millis(200);
 
+/// The most roots that a manifest may list. This is far more than a workload can have.
+const ROOTS_MAX: usize = 1_000;
+
 const MAKE_ROOM: &str = "Make room on that disk";
 
 /// A path of a snapshot that was restored below `top`, if that has one of these kinds there.
@@ -52,13 +60,39 @@ fn open_file(top: &Path, path: &str) -> io::Result<File> {
     File::open(locate(top, path, &[Kind::File]).ok_or(io::ErrorKind::NotFound)?)
 }
 
-/// Reads the manifest below `top`, and returns it with the path of each root. One that it lacks is at `nowhere`.
-fn find_roots(top: &Path, roots: &[DataRoot], nowhere: &Path) -> Result<(Manifest, Vec<PathBuf>), BackupError> {
+fn read_manifest(top: &Path) -> Result<Manifest, BackupError> {
     let mut text = Vec::new();
     let read =
         open_file(top, manifest::FILE).and_then(|file| file.take(manifest::BYTES_MAX as u64).read_to_end(&mut text));
     read.map_err(|_| damaged("has no manifest that can be read"))?;
-    let manifest = Manifest::parse(&text)?;
+    Manifest::parse(&text)
+}
+
+/// All roots of the snapshot below `top`, with their paths. The directory of its images counts as one.
+fn find_all_roots(top: &Path) -> Result<(Vec<DataRoot>, Vec<PathBuf>), BackupError> {
+    let mut manifest = read_manifest(top)?;
+    if !manifest.images.is_empty() {
+        manifest.add_root(&DataRoot::of_path(manifest::DIRECTORY), manifest::DIRECTORY);
+    }
+    let roots = manifest.roots();
+    // A root inside another could be written through a symbolic link in the outer one.
+    let mut places = layout::places(&roots).map_err(|_| damaged("lists a volume or directory with an invalid name"))?;
+    places.stable_sort_by_key(PathBuf::clone);
+    if roots.len() > ROOTS_MAX || places.windows(2).any(|pair| pair[1].starts_with(&pair[0])) {
+        return Err(damaged("lists volumes or directories that Postroad cannot have written"));
+    }
+    let paths = paths_of(top, &manifest, &roots, top)?;
+    Ok((roots, paths))
+}
+
+/// Reads the manifest below `top`, and returns it with the path of each root. One that it lacks is at `nowhere`.
+fn find_roots(top: &Path, roots: &[DataRoot], nowhere: &Path) -> Result<(Manifest, Vec<PathBuf>), BackupError> {
+    let manifest = read_manifest(top)?;
+    let paths = paths_of(top, &manifest, roots, nowhere)?;
+    Ok((manifest, paths))
+}
+
+fn paths_of(top: &Path, manifest: &Manifest, roots: &[DataRoot], nowhere: &Path) -> Result<Vec<PathBuf>, BackupError> {
     let mut paths = Vec::new();
     for root in roots {
         let path = match manifest.path_of(root) {
@@ -67,7 +101,7 @@ fn find_roots(top: &Path, roots: &[DataRoot], nowhere: &Path) -> Result<(Manifes
         };
         paths.push(path.ok_or_else(|| damaged(&format!("does not have {root} where its manifest says")))?);
     }
-    Ok((manifest, paths))
+    Ok(paths)
 }
 
 async fn room(scratch: &Scratch) -> Result<u64, BackupError> {
@@ -109,13 +143,14 @@ async fn wait_until_full(scratch: &Scratch) -> BackupError {
 }
 
 impl SystemData {
-    pub(super) async fn download(
+    /// Restores a snapshot into the workload's scratch directory.
+    async fn restore_to_scratch(
         &self,
         repository: &Repository,
         snapshot: &str,
-        data: WantedData,
-    ) -> Result<Arc<dyn Files>, BackupError> {
-        let scratch = self.scratches.take(&data.workload).await;
+        workload: &Name,
+    ) -> Result<Scratch, BackupError> {
+        let scratch = self.scratches.take(workload).await;
         let restic = self.restic(repository, Purpose::Read).await?.holding(scratch.turn.clone());
         let renewed = scratch.clone();
         on_own_disk(move || renewed.renew()).await?;
@@ -127,7 +162,41 @@ impl SystemData {
             restored = restic.restore(&contents, &top) => restored?,
             error = wait_until_full(&scratch) => return Err(error),
         }
+        Ok(scratch)
+    }
 
+    /// The copier reads these files into the vault, which is in the workload's own directory.
+    async fn open_download(
+        &self,
+        workload: &Name,
+        roots: Vec<DataRoot>,
+        paths: Vec<PathBuf>,
+    ) -> Result<Arc<dyn Files>, BackupError> {
+        let files = self.files(Some(self.own(workload.as_str())), Found::at(roots, paths), None).await;
+        files.map_err(|error| failure(BackupCause::Other, &error.to_string(), "Check the node's data directory"))
+    }
+
+    /// Downloads everything that a snapshot contains. Its images stay files, and the engine gets none.
+    pub(super) async fn download_all(
+        &self,
+        repository: &Repository,
+        snapshot: &str,
+        workload: &Name,
+    ) -> Result<Download, BackupError> {
+        let scratch = self.restore_to_scratch(repository, snapshot, workload).await?;
+        let top = scratch.files();
+        let (roots, paths) = on_own_disk(move || Ok(find_all_roots(&top))).await??;
+        Ok(Download { files: self.open_download(workload, roots.clone(), paths).await?, roots })
+    }
+
+    pub(super) async fn download(
+        &self,
+        repository: &Repository,
+        snapshot: &str,
+        data: WantedData,
+    ) -> Result<Arc<dyn Files>, BackupError> {
+        let scratch = self.restore_to_scratch(repository, snapshot, &data.workload).await?;
+        let top = scratch.files();
         let searched = top.clone();
         let roots = data.roots.clone();
         let nowhere = self.own(NOWHERE);
@@ -145,9 +214,7 @@ impl SystemData {
         if data.roots.is_empty() {
             self.check_own_images(&data).await?;
         }
-        // The copier reads these files into the vault, which is in the workload's own directory.
-        let files = self.files(Some(self.own(data.workload.as_str())), Found::at(data.roots, paths), None).await;
-        files.map_err(|error| failure(BackupCause::Other, &error.to_string(), "Check the node's data directory"))
+        self.open_download(&data.workload, data.roots, paths).await
     }
 
     /// A backup from before the last deploy has other images than the workload runs.
@@ -180,6 +247,26 @@ mod tests {
     use std::{fs, os::unix::fs::symlink};
 
     use super::*;
+
+    #[test]
+    fn all_roots_of_a_manifest_are_found_unless_one_is_inside_another() {
+        let directory = tempfile::tempdir().unwrap();
+        let top = directory.path().canonicalize().unwrap();
+        for path in [manifest::DIRECTORY, "a", "b"] {
+            fs::create_dir(top.join(path)).unwrap();
+        }
+        let found = |second: &str| {
+            let mut manifest = Manifest::new();
+            manifest.add_root(&DataRoot::of_path("/srv/old"), "a");
+            manifest.add_root(&DataRoot::Path(second.to_owned()), "b");
+            fs::write(top.join(manifest::FILE), serde_json::to_vec(&manifest).unwrap()).unwrap();
+            find_all_roots(&top).ok().map(|(_, paths)| paths)
+        };
+        assert_eq!(found("/srv/older"), Some(vec![top.join("a"), top.join("b")]));
+        for forged in ["/srv/old/link/etc", "/srv//old", "/srv", "/", "/srv/../../etc"] {
+            assert_eq!(found(forged), None, "{forged}");
+        }
+    }
 
     #[test]
     fn a_manifest_leads_only_to_what_is_below_the_top() {

@@ -76,6 +76,15 @@ impl Manifest {
         self.roots.push(Entry { kind, name: name.to_owned(), at: format!("/{}", at.trim_start_matches('/')) });
     }
 
+    /// The roots that the snapshot claims to have.
+    pub(super) fn roots(&self) -> Vec<DataRoot> {
+        let root = |entry: &Entry| match entry.kind {
+            RootKind::Volume => DataRoot::Volume(entry.name.clone()),
+            RootKind::Path => DataRoot::Path(entry.name.clone()),
+        };
+        self.roots.iter().map(root).collect()
+    }
+
     /// Where the snapshot claims to have a root.
     pub(super) fn path_of(&self, root: &DataRoot) -> Option<&str> {
         let entry = self.roots.iter().find(|entry| (entry.kind, entry.name.as_str()) == kind_and_name(root))?;
