@@ -73,7 +73,7 @@ impl Site {
 
     #[track_caller]
     fn assert_healthy_and_restorable(&self) {
-        self.hosts().until(0, "status", |status| problem(status, "BACKUP_DAMAGED").is_none());
+        self.hosts().until(0, "status", |status| problem(status, "BACKUP_CHECK_FAILED").is_none());
         self.hosts().say(0, "workload restore app --at latest --to /srv/restored").done();
         self.run("cmp /srv/data/ledger /srv/restored/srv/data/ledger");
     }
@@ -86,7 +86,7 @@ fn a_lost_pack_raises_an_alert_and_the_next_backup_uploads_its_data_again() {
         fs::remove_file(site.largest_pack()).unwrap();
         let backup = site.failed_backup("backups run app");
         assert_eq!(backup["damage"]["incomplete"].as_array().unwrap().len(), 2, "{restic}: {backup}");
-        let alert = site.await_alert("BACKUP_DAMAGED");
+        let alert = site.await_alert("BACKUP_CHECK_FAILED");
         assert!(alert["hint"].as_str().unwrap().ends_with("postroad backups run app"), "{alert}");
         assert!(site.hosts().say(0, "backups run app").done()["workloads"]["app"]["verified"].is_u64());
         site.assert_healthy_and_restorable();

@@ -54,7 +54,7 @@ fn failed(backup: &BackupStatus, workload: Option<&Name>) -> Option<Finding> {
 
 fn damaged(backup: &BackupStatus, workload: Option<&Name>) -> Option<Finding> {
     let damage = backup.damage.as_ref()?;
-    let kind = at_once(Severity::AtRisk, "BACKUP_DAMAGED").since(damage.since);
+    let kind = at_once(Severity::AtRisk, "BACKUP_CHECK_FAILED").since(damage.since);
     Some((kind, damage.summary(&subject(workload)), damage.remedy(workload, backup.failure.is_some())))
 }
 
