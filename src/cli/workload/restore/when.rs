@@ -7,6 +7,7 @@ use postroad_cluster::{printable::cleaned, workload::backup::is_snapshot_id};
 use postroad_core::time::WallTime;
 use time::OffsetDateTime;
 
+use super::spellings;
 use crate::cli::workload::logs::lines::parse_since;
 
 /// How far the clock from which a time was read may be ahead of this machine's.
@@ -36,9 +37,11 @@ impl When {
         let is_date = word.as_bytes().get(4) == Some(&b'-');
         let written = if is_date { to_rfc_3339(&word) } else { to_short_age(&word) };
         let shown = cleaned(text, 64);
-        let Ok(time) = parse_since(&written, now) else {
+        // The spellings of 0.4.0 come first, so that each keeps its meaning.
+        let Some(time) = parse_since(&written, now).ok().or_else(|| spellings::parse(text, now)) else {
             return Err(Failure::usage(format!("{shown:?} is no time, and no id of a moment")).hint(
-                "Write it as latest, \"1 hour ago\", 90m, \"2026-03-01 10:00\" in UTC, or 2026-03-01T10:00+01:00",
+                "Write it as latest, \"1 hour ago\", 90m, 9:47, \"2026-03-01 10:00\" or 2026-03-01T10:00+01:00. A time is in \
+                 UTC unless it has a numeric offset",
             ));
         };
         // It would mean the latest moment, which is what somebody who gives a local time does not want.
@@ -132,6 +135,8 @@ mod tests {
             ("1970-01-02T10:00+01:00", DAY + 9 * HOUR),
             ("1970-01-02 10:00:00.5 -01:00", DAY + 11 * HOUR + 500),
             ("1970-01-02T10:00:00Z", DAY + 10 * HOUR),
+            ("1970-01-02 10:00:00.612807+00", DAY + 10 * HOUR + 612),
+            ("yesterday", NOW.0 - DAY),
         ] {
             assert_eq!(When::parse(text, NOW), Ok(When::At(WallTime(expected))), "{text}");
         }
@@ -149,12 +154,11 @@ mod tests {
 
     #[test]
     fn what_could_mean_another_time_is_refused() {
-        for wrong in
-            ["", "5", "ago", "1 30 minutes", "in 1 hour", "1.5 hours ago", "10:00", "1 month ago", "1970-13-01"]
-        {
+        for wrong in ["", "5", "ago", "1 30 minutes", "in 1 hour", "1.5 hours ago", "1 month ago", "1970-13-01"] {
             assert!(When::parse(wrong, NOW).unwrap_err().message.contains("is no time"), "{wrong}");
         }
         assert!(When::parse("1970-01-31 02:00", NOW).unwrap_err().message.contains("in the future"));
+        assert!(When::parse("10:00", NOW).unwrap_err().message.contains("in the future"));
         assert!(When::parse("1970-üü üüü", NOW).is_err());
     }
 
