@@ -3,6 +3,7 @@
 
 mod follow;
 mod moments;
+mod spellings;
 mod when;
 
 use clap::Args;
@@ -35,8 +36,8 @@ use crate::cli::{Context, confirm_by, read};
 pub(super) struct Restore {
     /// The workload's name
     workload: Name,
-    /// Return to the latest moment at or before this: latest, "1 hour ago", 90m, "2026-03-01 10:00" (UTC),
-    /// 2026-03-01T10:00+01:00, or an id of the list
+    /// Use the latest restore point at or before this time, which is in UTC unless it has an offset: latest,
+    /// "1 hour ago", 90m, 9:47, yesterday, 2026-03-01T10:00+01:00, a timestamp from a log, or an id from the list
     #[arg(long, value_name = "WHEN", group = "moment")]
     at: Option<String>,
     /// Return to the files that the last restore has replaced
@@ -66,6 +67,10 @@ impl Restore {
             None if self.undo => Some(When::Undo),
             None => None,
         };
+        if let Some(When::At(time)) = when {
+            let progress = ProgressOutput::new(context.style, context.global.json);
+            progress.line(format!("Looking for the latest restore point at or before {}", date(time)));
+        }
         let client = context.client()?;
         let answer = present::settled_workload(&client, &self.workload)?;
         let workload: Workload = read(&answer)?;
@@ -76,11 +81,7 @@ impl Restore {
             let data = json!({ "moments": moments.all, "silent_hosts": status.silent_hosts });
             return Ok(Output { data, human: moments.list(context.style), ..answer }.warn(moments.warnings()));
         };
-        // The only warning of this answer is that the leader did not confirm it. Every host then looks silent.
-        if let Some(doubt) = answer.warnings.first() {
-            let hint = "Try again in a few seconds: postroad control list";
-            return Err(Refusal::new(code::NO_LEADER, format!("a restore needs the leader: {doubt}"), hint).into());
-        }
+        super::data::promote::require_leader(&answer, &format!("{} cannot be restored", self.workload))?;
         // A command that is repeated follows the restore of the first, whose moment need not be listed any more.
         if let Some(restore) = &status.restore
             && when == When::Id(restore.moment.clone())

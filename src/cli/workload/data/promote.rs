@@ -3,7 +3,10 @@
 use postroad_api::{
     Failure, Output, endpoint,
     format::time_of_day,
-    status::workload::DataStatus,
+    status::workload::{
+        DataStatus, WorkloadStatus,
+        restore::{Moment, MomentKind},
+    },
     types::{Workload, WorkloadDataOrder},
 };
 use postroad_client::plan::{
@@ -11,7 +14,10 @@ use postroad_client::plan::{
     outcome::Outcome,
     present,
 };
-use postroad_cluster::{id::Name, refusal::code};
+use postroad_cluster::{
+    id::Name,
+    refusal::{Refusal, code},
+};
 use postroad_host::output::{
     format::{now, relative_time},
     progress::ProgressOutput,
@@ -27,7 +33,9 @@ pub(in crate::cli::workload) fn promote(
     yes: bool,
     detach: bool,
 ) -> Result<Output, Failure> {
-    let before: Workload = read(&present::settled_workload(&context.client()?, name)?)?;
+    let answer = present::settled_workload(&context.client()?, name)?;
+    require_leader(&answer, &format!("{name} cannot be promoted"))?;
+    let before: Workload = read(&answer)?;
     let data = super::required(&before)?;
     let to = node.or(data.standby.as_deref()).ok_or_else(|| no_copy(name, data, format!("{name} has no standby")))?;
     let (mut facts, mut loss) = consequences(&before, data, to)?;
@@ -44,6 +52,9 @@ pub(in crate::cli::workload) fn promote(
     if let Some(why) = before.status.as_ref().and_then(|status| status.why_host_cannot_start(to)) {
         facts.push(format!("{to} cannot start {name} at present: {why}"));
         loss = format!("{loss}. It stays down until {to} can start it");
+    }
+    if let Some(status) = before.status.as_ref().filter(|_| takes_copy) {
+        facts.extend(other_restore_points(status, data, to));
     }
     let progress = ProgressOutput::new(context.style, context.global.json);
     for line in &facts {
@@ -77,6 +88,43 @@ pub(in crate::cli::workload) fn promote(
         );
     }
     Ok(output)
+}
+
+/// Rejects a status that the leader has not confirmed, which is its only warning. Every host looks unreachable in it.
+pub(in crate::cli::workload) fn require_leader(answer: &Output, effect: &str) -> Result<(), Failure> {
+    let Some(warning) = answer.warnings.first() else { return Ok(()) };
+    let message = format!("{effect}, because the control plane has no leader or has lost quorum: {warning}");
+    let hint = "If an election is in progress, try again in a few seconds. If hosts are gone for good, name each of \
+                them: postroad recover CLUSTER --off NODE";
+    Err(Refusal::new(code::NO_LEADER, message, hint).into())
+}
+
+/// What the promotion of the standby `to` means for the other restore points.
+fn other_restore_points(status: &WorkloadStatus, data: &DataStatus, to: &str) -> Vec<String> {
+    let name = &status.name;
+    let mut facts = Vec::new();
+    if let Some(backup) = status.backup.as_ref().and_then(|backup| backup.last.as_ref())
+        && data.copy.is_some_and(|copy| backup.taken > copy.taken)
+    {
+        facts.push(format!(
+            "The last backup is newer than this copy: it was taken {} ago. To use it, run this after the promotion: \
+             postroad workload restore {name} --at {}",
+            backup.age(),
+            Moment::id_of_backup(&backup.snapshot)
+        ));
+    }
+    let on_standby = || status.kept_copies.iter().filter(|copy| copy.node.as_deref() == Some(to));
+    for copy in on_standby().filter(|copy| copy.kind == MomentKind::EarlierCopy) {
+        facts.push(format!("The promotion discards the earlier copy {}, taken {} ago", copy.id, copy.age()));
+    }
+    // A copy from before a restore already has all of its blocks.
+    for copy in on_standby().filter(|copy| copy.kind.is_held() && copy.kind != MomentKind::BeforeRestore) {
+        facts.push(format!(
+            "The held copy {} survives the promotion only if {to} has the disk space to complete it, up to 8 GiB",
+            copy.id
+        ));
+    }
+    facts
 }
 
 fn no_copy(name: &Name, data: &DataStatus, message: String) -> Failure {
@@ -130,4 +178,41 @@ fn consequences(workload: &Workload, data: &DataStatus, to: &str) -> Result<(Vec
     let fact = format!("The copy on {to} was taken at {taken}, {} ago", copy.age());
     let loss = format!("{to} becomes the owner, and {name} loses everything written after {taken}, {} ago", copy.age());
     Ok((vec![state, fact], loss))
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn a_promotion_mentions_a_newer_backup_and_the_copies_that_it_discards() {
+        for (backup_taken, is_mentioned) in [(1_000, false), (3_000, true)] {
+            let copy = |id: &str, kind: &str, node: &str| json!({ "id": id, "kind": kind, "node": node });
+            let status: WorkloadStatus = serde_json::from_value(json!({
+                "name": "shop", "state": "down", "copies": [], "wanted": 1, "failover": "calm", "voters": [],
+                "candidates": [], "data": { "owner": "a", "standby": "b", "copy": { "taken": 2_000 } },
+                "backup": { "last": { "snapshot": "0123abcdef", "taken": backup_taken } },
+                "kept_copies": [
+                    copy("newest", "newest-copy", "b"), copy("earlier", "earlier-copy", "b"),
+                    copy("deleted", "before-deletion", "b"), copy("elsewhere", "earlier-copy", "a"),
+                ],
+            }))
+            .unwrap();
+            let facts = other_restore_points(&status, status.data.as_ref().unwrap(), "b");
+            assert_eq!(facts[0].ends_with("postroad workload restore shop --at 0123abcd"), is_mentioned, "{facts:?}");
+            let [discarded, held] = &facts[usize::from(is_mentioned)..] else { panic!("{facts:?}") };
+            assert!(discarded.contains("copy earlier,") && held.contains("copy deleted "), "{facts:?}");
+        }
+    }
+
+    #[test]
+    fn without_a_leader_no_host_is_blamed() {
+        let answer = Output::new(json!({}), "");
+        assert_eq!(require_leader(&answer, "shop cannot be promoted"), Ok(()));
+        let unconfirmed = answer.warn(vec!["the leader was not reached".to_owned()]);
+        let failure = require_leader(&unconfirmed, "shop cannot be promoted").unwrap_err();
+        assert!(failure.code == code::NO_LEADER.as_str() && failure.hint.unwrap().contains("postroad recover"));
+    }
 }
