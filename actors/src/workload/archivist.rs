@@ -12,7 +12,7 @@ use postroad_cluster::{
     id::{Name, Version},
     workload::archivist::{
         Archivist, Effect, Event,
-        view::{ArchivistReport, ArchivistView, Errand, ErrandState, KeptCopy, KeptKind, Task},
+        view::{ArchivistReport, ArchivistView, DroppedCopies, Errand, ErrandState, KeptCopy, KeptKind, Task},
     },
 };
 use postroad_copier::{EarlierCopy, Error, Hold, undo_restore};
@@ -218,6 +218,10 @@ impl Workloads {
                 stray_links: state.stray_links.clone(),
                 errand: state.errand.clone(),
                 trouble: state.archivist_trouble.clone(),
+                dropped: DroppedCopies {
+                    for_space: state.kept.dropped_for_space,
+                    at_limit: state.kept.dropped_at_limit,
+                },
             };
             reports.insert(workload, report);
         }

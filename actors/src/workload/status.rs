@@ -133,6 +133,7 @@ impl View<'_> {
             last_restore: None,
             awaits_restore: record.restores.is_awaited,
             cleanups: Vec::new(),
+            dropped_copies: Vec::new(),
             verdict: None,
         };
         if status.replicas.is_empty() {

@@ -6,11 +6,15 @@
 //! its host becomes the owner.
 //!
 //! - `retention`: which copies are kept
+//! - `shrinkage`: whether most of the data was deleted
+//! - `notes`: why a copy is kept longer, and which copies were dropped early
 //! - `vault`: the list of the copies, and their blocks
 //! - `keeping`: what a standby does with them when a new copy comes
 
 pub(crate) mod keeping;
+pub(crate) mod notes;
 pub(crate) mod retention;
+mod shrinkage;
 pub(crate) mod vault;
 
 use std::time::Duration;
@@ -67,4 +71,8 @@ pub struct Kept {
     pub restored: Option<u64>,
     /// Set if the owner that began in this term has offered files that are older than this standby's copy.
     pub set_back_since: Option<u64>,
+    /// The copy whose removal for lack of disk space left no earlier copy, until there is an old enough one again.
+    pub dropped_for_space: Option<WallTime>,
+    /// The held copy that was removed last because too many were held, until the operator releases the others.
+    pub dropped_at_limit: Option<WallTime>,
 }

@@ -79,6 +79,12 @@ pub(crate) const HELD_MAX: usize = 8;
 /// Above these, a root has lost most of its data if either its size or its number of files has halved.
 pub(crate) const DELETION_BYTES_MIN: u64 = 1 << 20;
 pub(crate) const DELETION_FILES_MIN: u64 = 100;
+/// Below this many files, routine maintenance may rewrite or remove nearly all of them. SQLite has three per database.
+pub(crate) const MANY_FILES: u64 = 20;
+/// Maintenance leaves at least this fraction of many files unchanged. `VACUUM FULL` of every database leaves a quarter.
+pub(crate) const UNCHANGED_FILES_DIVISOR: u64 = 10;
+/// How many copies from before routine shrinking are kept. Redis may compact its files many times a day.
+pub(crate) const BEFORE_SHRINKAGE_MAX: usize = 3;
 /// What a host copies into its vault before it becomes the owner. That delays a move by about a minute.
 pub(crate) const COMPLETED_BYTES_MAX: u64 = 8 << 30;
 /// So many hashes, or locations of blocks, fit into one message.

@@ -24,7 +24,7 @@ use crate::{
     fetch,
     files::{Files, Root, Stamp},
     index::Index,
-    limits::{HELD_MAX, MOVE_DOUBT},
+    limits::MOVE_DOUBT,
     operation::{Hash, Key, Operation},
     room,
     scan::{Rules, Scan, Survey},
@@ -66,9 +66,6 @@ impl Restore {
 
     /// Saves the present files while their programs run, so that little is left to read once those have stopped.
     pub async fn save_present(&mut self, files: &Arc<dyn Files>) -> Result<(), Error> {
-        if self.vault.lock().catalog.held_count() >= HELD_MAX {
-            return Err(Error::NoRoom(format!("{HELD_MAX} earlier copies are held already. Release them first")));
-        }
         // Nothing is frozen or synced here, so only a stamp that is far older than any dirty page proves something.
         let trusts = |stamp: Stamp, now: i64| (stamp.changed < now.saturating_sub(MOVE_DOUBT)).then_some(i64::MAX);
         let rules = Rules { motion: Motion::Running, doubts_from: i64::MAX, trusts };
@@ -150,6 +147,7 @@ impl Restore {
             if vault.catalog.copies.get(&before).is_some_and(|listed| listed.copy.files == 0) {
                 vault.catalog.copies.remove(&before);
             }
+            vault.drop_excess_held(disk)?;
             vault.collect(disk)
         });
         written.await

@@ -24,6 +24,8 @@ pub(crate) const BLOCKS: Place<'static> = own(b"blocks");
 pub(crate) const NEXT: Place<'static> = own(b"next");
 /// The list of the earlier copies.
 pub(crate) const CATALOG: Place<'static> = own(b"earlier");
+/// What a host remembers about its earlier copies in addition to the catalog.
+pub(crate) const NOTES: Place<'static> = own(b"earlier.notes");
 pub(crate) const DIRECTORY: Place<'static> = own(b"");
 
 pub(crate) const fn own(path: &[u8]) -> Place<'_> {

@@ -10,6 +10,7 @@ use postroad_core::{
 use crate::{
     earlier::{
         EarlierCopy, Hold,
+        notes::Notes,
         vault::{Catalog, CatalogPart, HalfRestored, Listed, Location},
     },
     error::Error,
@@ -200,4 +201,16 @@ fn earlier_copies_renames_and_restores_keep_their_bytes() {
 
     let (_comment, pinned) = include_str!("tests/format_1_added.txt").split_once('\n').unwrap();
     assert!(lines.0 == pinned, "other bytes need another FORMAT, and this one must still be read:\n{}", lines.0);
+}
+
+#[test]
+fn the_notes_on_earlier_copies_keep_their_bytes() {
+    let notes = Notes {
+        before_shrinkage: [WallTime(1), WallTime(2)].into(),
+        dropped_for_space: Some(WallTime(3)),
+        dropped_at_limit: Some(WallTime(4)),
+    };
+    let mut lines = Lines::default();
+    lines.add("notes", &notes);
+    assert_eq!(lines.0, "notes 0102010201030104\n");
 }

@@ -3,6 +3,7 @@
 mod bed;
 mod earlier;
 mod hostile;
+mod maintenance;
 mod random;
 mod room;
 

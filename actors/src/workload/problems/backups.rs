@@ -1,9 +1,12 @@
 //! Problems of backups, of held copies, and of restores that were interrupted.
 
+use std::time::Duration;
+
+use postroad_api::format;
 use postroad_api::status::workload::{
     StrayLinkStatus, WorkloadStatus,
     backup::{BackupStatus, ClusterBackups},
-    restore::{CleanupStatus, MomentKind},
+    restore::{CleanupStatus, DroppedCopy, MomentKind},
 };
 use postroad_cluster::id::Name;
 
@@ -32,6 +35,7 @@ pub(in crate::workload) fn find(
             backup.and_then(|backup| damaged(backup, Some(name))),
             deleted_data(workload).or_else(|| held_backup(workload)),
             stray_links(workload),
+            dropped_copy(workload),
             half_restored(workload),
             failed_cleanup(workload),
         ];
@@ -117,6 +121,36 @@ fn stray_links(workload: &WorkloadStatus) -> Option<Finding> {
     let message = format!("workload {name} may not start after a restore of its backup: {}", summaries.join("; "));
     let hint = StrayLinkStatus::next_step(name.as_str(), workload.kind.is_some());
     Some((lasting(Severity::AtRisk, "WORKLOAD_COPY_INCOMPLETE"), message, hint))
+}
+
+/// A lack of disk space is reported first, because it leaves the workload without protection.
+fn dropped_copy(workload: &WorkloadStatus) -> Option<Finding> {
+    let name = &workload.name;
+    let DroppedCopy { id, age_seconds, node, was_held } =
+        workload.dropped_copies.iter().min_by_key(|copy| copy.was_held)?;
+    let age = format::duration(Duration::from_secs(*age_seconds));
+    let (message, hint) = if *was_held {
+        (
+            format!(
+                "workload {name} has lost its held copy {id}, taken {age} ago, because {node} held too many copies"
+            ),
+            format!(
+                "Release the held copies once you no longer need any of them: postroad workload data {name} --release"
+            ),
+        )
+    } else {
+        (
+            format!(
+                "workload {name} has lost its earlier copies, because {node} is short of disk space. The last one was \
+                 taken {age} ago"
+            ),
+            format!(
+                "Check that the data is intact, and free some space in the data directory of {node}. To list the \
+                 remaining restore points: postroad workload restore {name}"
+            ),
+        )
+    };
+    Some((at_once(Severity::AtRisk, "WORKLOAD_COPY_DROPPED"), message, hint))
 }
 
 fn half_restored(workload: &WorkloadStatus) -> Option<Finding> {

@@ -4,7 +4,7 @@ use std::cmp::Reverse;
 
 use postroad_api::status::workload::{
     DataFault, DataStatus, TroubleStatus, WorkloadStatus,
-    restore::{CleanupStatus, Moment, MomentKind, RestoreOutcomeStatus, RestoreStatus},
+    restore::{CleanupStatus, DroppedCopy, Moment, MomentKind, RestoreOutcomeStatus, RestoreStatus},
 };
 use postroad_cluster::{
     id::{Name, NodeId, Version},
@@ -21,7 +21,8 @@ use postroad_core::{collect::StableSort as _, time::WallTime};
 
 use super::View;
 
-/// More copies than a host can have: two for each age, eight held ones, and the newest.
+/// More copies than a host can have: two for each age, three from before routine shrinking, eight held ones, and the
+/// newest.
 const COPIES_OF_HOST_MAX: usize = 20;
 
 impl View<'_> {
@@ -43,6 +44,14 @@ impl View<'_> {
                 if !is_released {
                     status.kept_copies.push(self.describe_copy(node, copy));
                 }
+            }
+            for (taken, was_held) in [(report.dropped.for_space, false), (report.dropped.at_limit, true)] {
+                status.dropped_copies.extend(taken.map(|taken| DroppedCopy {
+                    id: id_of_copy(node, taken),
+                    age_seconds: self.input.now.since(taken).as_secs(),
+                    node: self.input.name(node),
+                    was_held,
+                }));
             }
             status.earlier_bytes = status.earlier_bytes.saturating_add(report.earlier_bytes);
             status.cleanups.extend(self.cleanup(record, node, report));

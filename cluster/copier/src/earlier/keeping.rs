@@ -1,19 +1,21 @@
 //! What a host does with its earlier copies: when a new copy comes, when room is short, and before it becomes the owner.
 
-use std::time::Duration;
+use std::{collections::BTreeSet, time::Duration};
 
 use postroad_core::time::WallTime;
 
 use super::{
     EarlierCopy, Hold, Keeping, Kept,
-    retention::{has_lost_most, wanted},
+    notes::Notes,
+    retention::wanted,
+    shrinkage::{Shrinkage, Survivors, classify, has_lost_most},
     vault::{Catalog, Listed, Vault},
 };
 use crate::{
     error::Error,
     files::Root,
     index::{Index, Totals},
-    limits::{BLOCK, COMPLETED_BYTES_MAX, EARLIER_ROOM_FACTOR, HELD_MAX},
+    limits::{BEFORE_SHRINKAGE_MAX, BLOCK, COMPLETED_BYTES_MAX, EARLIER_ROOM_FACTOR, HELD_MAX},
     mutation::{CopyFault, is_planted},
     operation::Hash,
     record::{Finished, Role, State},
@@ -49,7 +51,7 @@ impl Succession<'_> {
         }
         let before = Catalog::load(disk)?;
         let mut catalog = before.clone();
-        let outgoing = self.choose(&mut catalog)?;
+        let outgoing = self.choose(disk, &mut catalog)?;
         let is_known = catalog.copies.is_empty() || catalog.bases.contains(&self.new.content());
         let changes_files = self.sources.is_some() && !catalog.copies.is_empty();
         if catalog == before && outgoing.is_none() && is_known && !changes_files && before.set_back_since.is_none() {
@@ -67,7 +69,7 @@ impl Succession<'_> {
         let remaining = self.new_index.sorted_hashes();
         let has_lost_copies = loop {
             match self.save_blocks(disk, &mut vault, &remaining) {
-                Err(Error::NoRoom(why)) if !vault.give_up_oldest(disk)? => {
+                Err(Error::NoRoom(why)) if !vault.free_space(disk)? => {
                     // The operator can release only a copy that is listed.
                     vault.store(disk)?;
                     return Err(waits_for_release(&why));
@@ -76,6 +78,9 @@ impl Succession<'_> {
                 saved => break saved?,
             }
         };
+        if vault.drop_excess_held(disk)? {
+            vault.collect(disk)?;
+        }
         self.limit_room(disk, &mut vault)?;
 
         // The mark goes only with the catalog that holds the copy, so that no failure loses both.
@@ -89,22 +94,29 @@ impl Succession<'_> {
     }
 
     /// Takes the copies that are no longer wanted off the list. Returns the outgoing generation, if it is to be added.
-    fn choose(&self, catalog: &mut Catalog) -> Result<Option<EarlierCopy>, Error> {
+    fn choose(&self, disk: &Disk, catalog: &mut Catalog) -> Result<Option<EarlierCopy>, Error> {
         let Some(incoming) = self.new.record.copy else { return Ok(None) };
-        let outgoing = self.old.reported_record().copy;
-        let outgoing = outgoing.map(|finished| describe(finished, self.hold(catalog, finished.taken)));
-
+        let mut outgoing = self.old.reported_record().copy.map(|finished| describe(finished, None));
         let mut candidates = catalog.unheld();
-        // The receiver of a move's last copy is about to write, and could not keep what depends on its files. A copy
-        // without files would take the place of the first one that has some.
-        if let Some(outgoing) = outgoing
-            && outgoing.files > 0
-            && outgoing.hold.is_none()
-            && incoming.ends_move.is_none()
-        {
-            candidates.insert(outgoing.taken);
+        let mut before_shrinkage = None;
+        if let Some(outgoing) = &mut outgoing {
+            let shrinkage = self.shrinkage(disk)?;
+            outgoing.hold = self.hold(catalog, outgoing.taken, shrinkage);
+            // The receiver of a move's last copy is about to write, and could not keep what depends on its files. A copy
+            // without files would take the place of the first one that has some.
+            if outgoing.files > 0 && outgoing.hold.is_none() && incoming.ends_move.is_none() {
+                candidates.insert(outgoing.taken);
+                if shrinkage == Some(Shrinkage::MaybeRoutine) {
+                    before_shrinkage = Some(outgoing.taken);
+                }
+            }
         }
-        let wanted = wanted(&candidates, incoming.taken, &self.keeping.ages);
+        let notes = Notes::update(disk, |notes| {
+            notes.before_shrinkage.extend(before_shrinkage);
+            expire_notes(notes, &catalog.unheld(), incoming.taken, &self.keeping.ages);
+        })?;
+        let mut wanted = wanted(&candidates, incoming.taken, &self.keeping.ages);
+        wanted.extend(notes.before_shrinkage);
         catalog.copies.retain(|taken, listed| listed.copy.hold.is_some() || wanted.contains(taken));
 
         let Some(outgoing) = outgoing else { return Ok(None) };
@@ -113,14 +125,11 @@ impl Succession<'_> {
             listed.copy.hold = listed.copy.hold.or(outgoing.hold);
             return Ok(None);
         }
-        if outgoing.hold.is_some() && catalog.held_count() >= HELD_MAX {
-            return Err(waits_for_release(&format!("{HELD_MAX} earlier copies are held already")));
-        }
         let is_kept = outgoing.hold.is_some() || wanted.contains(&outgoing.taken);
         Ok(if is_kept { Some(outgoing) } else { None })
     }
 
-    fn hold(&self, catalog: &Catalog, outgoing: WallTime) -> Option<Hold> {
+    fn hold(&self, catalog: &Catalog, outgoing: WallTime, shrinkage: Option<Shrinkage>) -> Option<Hold> {
         if self.keeping.ages.is_empty() || catalog.released == Some(outgoing) {
             return None;
         }
@@ -128,9 +137,25 @@ impl Succession<'_> {
         if catalog.set_back_since.is_some() {
             return Some(Hold::SetBack);
         }
+        if shrinkage == Some(Shrinkage::Deletion) { Some(Hold::Deletion) } else { None }
+    }
+
+    /// The worst that this commit does to any root. The previous index is read only if a root has shrunk.
+    fn shrinkage(&self, disk: &Disk) -> Result<Option<Shrinkage>, Error> {
         let new_totals = self.new_index.totals_of_roots(self.old_totals.len());
-        let mut roots = self.old_totals.iter().zip(new_totals);
-        if roots.any(|(before, after)| has_lost_most(*before, after)) { Some(Hold::Deletion) } else { None }
+        let roots = 0..new_totals.len();
+        let shrunk: Vec<usize> =
+            roots.filter(|root| has_lost_most(self.old_totals[*root], new_totals[*root])).collect();
+        if shrunk.is_empty() || self.keeping.ages.is_empty() {
+            return Ok(None);
+        }
+        let old_index = outgoing_index(disk)?;
+        let mut worst = None;
+        for root in shrunk {
+            let survivors = Survivors::count(&old_index, self.new_index, root);
+            worst = worst.max(Some(classify(self.old_totals[root], new_totals[root], survivors)));
+        }
+        Ok(worst)
     }
 
     /// Copies the blocks into the vault that the copies need and the new generation lacks. A copy that needs a block
@@ -174,14 +199,36 @@ impl Succession<'_> {
     }
 }
 
-/// Lists the generation that is still in the files, by the index that the standby has stored for it.
+/// Removes the notes that no longer apply when a copy of the time `now` arrives. `copies` are the listed copies that are not held.
+fn expire_notes(notes: &mut Notes, copies: &BTreeSet<WallTime>, now: WallTime, ages: &[Duration]) {
+    let age_max = ages.iter().max();
+    notes.before_shrinkage.retain(|taken| age_max.is_some_and(|age| now.since(*taken) <= *age));
+    while notes.before_shrinkage.len() > BEFORE_SHRINKAGE_MAX {
+        notes.before_shrinkage.pop_first();
+    }
+    let is_protected_again = match ages.iter().min() {
+        Some(age) => copies.iter().any(|taken| now.since(*taken) >= *age),
+        None => true,
+    };
+    if is_protected_again {
+        notes.dropped_for_space = None;
+    }
+}
+
+/// The stored index of the generation that is still in the files.
+fn outgoing_index(disk: &Disk) -> Result<Index, Error> {
+    Index::read(disk, INDEX)?.ok_or_else(|| Error::Failed("the list of the files was lost during the copy".into()))
+}
+
+/// Lists the generation that is still in the files.
 fn list_outgoing(disk: &Disk, vault: &mut Vault, copy: EarlierCopy) -> Result<(), Error> {
-    let index = Index::read(disk, INDEX)?;
-    let index = index.ok_or_else(|| Error::Failed("the list of the files was lost during the copy".into()))?;
+    let index = outgoing_index(disk)?;
     loop {
         match vault.list(disk, Listed { copy, is_self_contained: false }, &index) {
-            Err(Error::NoRoom(_)) if vault.give_up_oldest(disk)? => {}
-            Err(Error::NoRoom(_)) if copy.hold.is_none() => return Ok(()),
+            Err(Error::NoRoom(_)) if vault.free_space(disk)? => {}
+            Err(Error::NoRoom(_)) if copy.hold.is_none() => {
+                return Notes::update(disk, |notes| notes.dropped_for_space = Some(copy.taken)).map(drop);
+            }
             Err(Error::NoRoom(why)) => return Err(waits_for_release(&why)),
             listed => return listed,
         }
@@ -210,7 +257,7 @@ pub(crate) fn make_room(disk: &Disk, needs: &[(Root, u64)]) -> Result<(), Error>
     }
     loop {
         match room::check(disk, beside_vault.iter().copied()) {
-            Err(Error::NoRoom(_)) if vault.give_up_oldest(disk)? => {}
+            Err(Error::NoRoom(_)) if vault.free_space(disk)? => {}
             checked => return checked,
         }
     }
@@ -280,6 +327,14 @@ pub(crate) fn tidy(
         }
         age_max.is_some_and(|age_max| is_standby || (listed.is_self_contained && now.since(*taken) <= age_max))
     });
+    Notes::update(disk, |notes| {
+        if vault.catalog.held_count() < HELD_MAX {
+            notes.dropped_at_limit = None;
+        }
+        if !is_standby {
+            notes.dropped_for_space = None;
+        }
+    })?;
     // A restore that was given up may have left a pack.
     if vault.catalog.copies.len() < count || vault.has_strays(disk)? { vault.collect(disk) } else { Ok(()) }
 }
@@ -297,7 +352,12 @@ pub(crate) fn kept(disk: &Disk, state: Option<&State>) -> Result<Kept, Error> {
             earlier.push(*copy);
         }
     }
+    let notes = Notes::load(disk)?;
+    // A crash may have come between the note and the removal.
+    let is_gone = |taken: &WallTime| !catalog.copies.contains_key(taken);
     Ok(Kept {
+        dropped_for_space: notes.dropped_for_space.filter(is_gone),
+        dropped_at_limit: notes.dropped_at_limit.filter(is_gone),
         newest: newest.filter(|newest| earlier.iter().all(|copy| copy.taken != newest.taken)),
         roots: standby.map(|state| state.digests.keys().cloned().collect()).unwrap_or_default(),
         earlier,

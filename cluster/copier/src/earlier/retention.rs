@@ -4,10 +4,8 @@ use std::{collections::BTreeSet, time::Duration};
 
 use postroad_core::time::WallTime;
 
-use crate::{
-    index::Totals,
-    limits::{DELETION_BYTES_MIN, DELETION_FILES_MIN},
-};
+use super::Hold;
+use crate::limits::HELD_MAX;
 
 /// Those of the copies that are kept when one of the moment `now` arrives.
 ///
@@ -27,18 +25,17 @@ pub(crate) fn wanted(copies: &BTreeSet<WallTime>, now: WallTime, ages: &[Duratio
     wanted
 }
 
-/// Whether a root has lost most of what it held.
+/// The copy to drop if too many are held. `held` is sorted by time.
 ///
-/// Only sizes and numbers count, because databases rewrite and rename most of their files in ordinary work. One of the
-/// two alone counts only above a minimum, so that a status file that gets shorter raises no alert.
-pub(crate) const fn has_lost_most(before: Totals, after: Totals) -> bool {
-    let has_lost_files = after.files.saturating_mul(2) < before.files;
-    let has_lost_bytes = after.bytes.saturating_mul(2) < before.bytes;
-    if has_lost_bytes {
-        has_lost_files || before.bytes >= DELETION_BYTES_MIN
-    } else {
-        has_lost_files && before.files >= DELETION_FILES_MIN
+/// The oldest copy stays because it is from before the first accident, and the newest stays so that the last one can be
+/// undone. Of the others, a copy from before a restore goes first, because the operator chose to replace those files.
+pub(crate) fn excess_held(held: &[(WallTime, Hold)]) -> Option<WallTime> {
+    if held.len() <= HELD_MAX {
+        return None;
     }
+    let between = &held[1..held.len() - 1];
+    let replaced = between.iter().find(|(_, hold)| *hold == Hold::Restore);
+    replaced.or(between.first()).map(|(taken, _)| *taken)
 }
 
 #[cfg(test)]
@@ -73,18 +70,16 @@ mod tests {
     }
 
     #[test]
-    fn deletions_count_and_ordinary_work_does_not() {
-        for (what, before, after, expected) in [
-            ("a few small files are deleted", (3, 30), (0, 0), true),
-            ("one large file among small ones is deleted", (50, 100 << 20), (49, 1 << 20), true),
-            ("the uploads beside a database file are deleted", (1_000, 100 << 20), (1, 90 << 20), true),
-            ("a status file gets shorter", (1, 10), (1, 2), false),
-            ("empty lock files go", (3, 500), (1, 500), false),
-            ("a table of a third of the data is dropped", (900, 90 << 20), (897, 60 << 20), false),
-            ("the data was empty", (0, 0), (0, 0), false),
+    fn the_oldest_and_the_newest_held_copies_are_never_dropped() {
+        use Hold::{Deletion, Restore};
+        for (holds, expected) in [
+            (vec![Deletion; HELD_MAX], None),
+            (vec![Deletion; HELD_MAX + 1], Some(1)),
+            ([vec![Restore], vec![Deletion; HELD_MAX - 1], vec![Restore]].concat(), Some(1)),
+            ([vec![Deletion; 3], vec![Restore; HELD_MAX - 2]].concat(), Some(3)),
         ] {
-            let [before, after] = [before, after].map(|(files, bytes)| Totals { files, bytes });
-            assert_eq!(has_lost_most(before, after), expected, "{what}");
+            let held: Vec<_> = (0..).map(WallTime).zip(holds).collect();
+            assert_eq!(excess_held(&held), expected.map(WallTime), "{held:?}");
         }
     }
 }

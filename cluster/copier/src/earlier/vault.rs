@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use postroad_core::{codec::Message, collect::Collect as _, time::WallTime};
 use serde::{Deserialize, Serialize};
 
-use super::EarlierCopy;
+use super::{EarlierCopy, notes::Notes, retention::excess_held};
 use crate::{
     error::Error,
     files::{File, Root},
@@ -17,7 +17,7 @@ use crate::{
     limits::{BLOCK, LOCATIONS_PER_MESSAGE},
     operation::{Hash, hash},
     room::Room,
-    stored::{self, CATALOG, DIRECTORY, FORMAT, Input, Output, own},
+    stored::{self, CATALOG, DIRECTORY, FORMAT, Input, NOTES, Output, own},
     work::Disk,
     write_behind::WriteBehind,
 };
@@ -309,8 +309,31 @@ impl Vault {
         Ok(true)
     }
 
+    /// The same for lack of disk space, which the operator is told if it leaves no earlier copy.
+    pub(crate) fn free_space(&mut self, disk: &Disk) -> Result<bool, Error> {
+        let unheld = self.catalog.unheld();
+        if unheld.len() == 1 {
+            Notes::update(disk, |notes| notes.dropped_for_space = unheld.first().copied())?;
+        }
+        self.give_up_oldest(disk)
+    }
+
+    /// Takes held copies off the list while there are too many, and returns whether it did. The caller collects them.
+    pub(crate) fn drop_excess_held(&mut self, disk: &Disk) -> Result<bool, Error> {
+        let mut has_dropped = false;
+        loop {
+            let copies = self.catalog.copies.values();
+            let held: Vec<_> = copies.filter_map(|listed| Some((listed.copy.taken, listed.copy.hold?))).collect();
+            let Some(taken) = excess_held(&held) else { return Ok(has_dropped) };
+            Notes::update(disk, |notes| notes.dropped_at_limit = Some(taken))?;
+            self.catalog.copies.remove(&taken);
+            has_dropped = true;
+        }
+    }
+
     /// Deletes all earlier copies, the held ones too.
     pub(crate) fn delete(disk: &Disk) -> Result<(), Error> {
+        stored::remove(disk, NOTES)?;
         stored::remove(disk, CATALOG)?;
         stored::sync_names(disk)?;
         remove_files(disk, |_| true)

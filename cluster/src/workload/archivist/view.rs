@@ -82,6 +82,20 @@ pub struct ArchivistReport {
     pub errand: Option<ErrandReport>,
     /// Why the host could not undo a restore, or delete released copies.
     pub trouble: Option<String>,
+    /// The copies that this host removed before their time.
+    #[doc(hidden)]
+    #[serde(default, with = "Since::<5>")]
+    pub dropped: DroppedCopies,
+}
+
+/// The times of copies that a host removed before their time.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DroppedCopies {
+    /// The copy whose removal for lack of disk space left no earlier copy.
+    pub for_space: Option<WallTime>,
+    /// The held copy that was removed last because too many were held.
+    pub at_limit: Option<WallTime>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]

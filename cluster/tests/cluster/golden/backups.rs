@@ -9,8 +9,8 @@ use postroad_cluster::{
     workload::{
         WorkloadAction,
         archivist::view::{
-            ArchivistReport, ArchivistView, Errand, ErrandReport, ErrandState, KeptCopy, KeptKind, RepositoryView,
-            StrayLink, Task,
+            ArchivistReport, ArchivistView, DroppedCopies, Errand, ErrandReport, ErrandState, KeptCopy, KeptKind,
+            RepositoryView, StrayLink, Task,
         },
         backup::{
             BackupAction, BackupCause, BackupError, BackupLog, BackupSettings, BackupStep, BackupTarget, Backups,
@@ -214,4 +214,9 @@ pub(super) fn check(golden: &mut Golden) {
     golden.check_since(LEVEL, "workload.records.backups", &records());
     golden.check_since(LEVEL, "workload.view.archivist", &view());
     golden.check_since(LEVEL, "workload.report.archivist", &report());
+
+    let mut report = report();
+    let dropped = DroppedCopies { for_space: Some(TAKEN), at_limit: Some(WallTime(7)) };
+    report.archivists.get_mut(&name("api")).unwrap().dropped = dropped;
+    golden.check_since(Level(5), "workload.report.dropped", &report);
 }

@@ -5,7 +5,7 @@ use postroad_cluster::{
     id::SecretKeyId,
     sealed::{Ciphertext, Sealed},
     workload::{
-        archivist::view::{ArchivistReport, KeptCopy, KeptKind},
+        archivist::view::{ArchivistReport, DroppedCopies, KeptCopy, KeptKind},
         backup::{BackupCause, BackupError, BackupSettings, BackupTarget, FailedBackup, LastBackup, MadeBackup},
         data::{DataRoot, Ownership, SET_BACK},
         restore::{Restore, RestoreOrder, RestoreOutcome, RestoreSource, Restored},
@@ -120,6 +120,22 @@ fn a_copy_from_before_a_deletion_is_a_problem_that_names_both_commands() {
     let hint = &with_code(&problems, "WORKLOAD_DATA_DELETED").expect("a copy is held").hint;
     assert!(hint.contains("postroad workload restore api --at c2-a;"), "{hint}");
     assert!(hint.ends_with("postroad workload data api --release"), "{hint}");
+}
+
+#[test]
+fn a_dropped_copy_is_a_problem_and_lack_of_space_comes_first() {
+    for (for_space, at_limit, expected) in [
+        (None, None, None),
+        (None, Some(WallTime(0xa)), Some("--release")),
+        (Some(WallTime(0xb)), Some(WallTime(0xa)), Some("postroad workload restore api")),
+    ] {
+        let archivist = ArchivistReport { dropped: DroppedCopies { for_space, at_limit }, ..keeping(&[]) };
+        let (status, problems) = look(with_standby(), reports(vec![(2, archivist)]));
+        let hint = with_code(&problems, "WORKLOAD_COPY_DROPPED").map(|problem| problem.hint.as_str());
+        assert_eq!(hint.is_some(), expected.is_some(), "{hint:?}");
+        assert!(hint.unwrap_or_default().ends_with(expected.unwrap_or_default()), "{hint:?}");
+        assert_eq!(status.dropped_copies.iter().any(|copy| copy.id == "c2-a" && copy.was_held), at_limit.is_some());
+    }
 }
 
 #[test]

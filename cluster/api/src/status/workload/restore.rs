@@ -105,6 +105,18 @@ pub struct CleanupStatus {
     pub failure: Option<String>,
 }
 
+/// A copy that a host removed before its time.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[doc(hidden)]
+pub struct DroppedCopy {
+    /// The id that the copy had in the list of restore points.
+    pub id: String,
+    pub age_seconds: u64,
+    pub node: String,
+    /// Whether too many copies were held. Otherwise the host was short of disk space, and has no earlier copy left.
+    pub was_held: bool,
+}
+
 impl MomentKind {
     /// Whether the copy stays until the operator releases it.
     #[must_use]

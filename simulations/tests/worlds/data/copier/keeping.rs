@@ -71,6 +71,80 @@ fn an_earlier_copy_yields_its_room_to_the_newest() {
 }
 
 #[test]
+fn losing_the_last_earlier_copy_for_lack_of_space_is_reported_until_there_is_one_again() {
+    run(|| async {
+        let mut pair = Pair::with_copy(&[BULK]).await;
+        pair.ages = vec![seconds(20)];
+        let first = pair.newest().await;
+        assert_eq!(pair.kept(Side::Standby).await.dropped_for_space, None);
+
+        // Every block is overwritten, and the journal leaves no space for the previous blocks.
+        pair.edit(&[BULK]);
+        pair.data.leave_free(host(1), Some(RESERVE + 1_600_000));
+        pair.copy().await;
+        let kept = pair.kept(Side::Standby).await;
+        assert!(kept.earlier.is_empty(), "{kept:?}");
+        assert_eq!(kept.dropped_for_space, Some(first));
+
+        pair.data.leave_free(host(1), None);
+        pair.copy().await;
+        assert_eq!(pair.kept(Side::Standby).await.dropped_for_space, Some(first));
+        sleep(seconds(20)).await;
+        pair.copy().await;
+        assert_eq!(pair.kept(Side::Standby).await.dropped_for_space, None);
+    });
+}
+
+#[test]
+fn a_copy_from_before_routine_shrinking_is_kept_without_a_hold_until_it_expires() {
+    run(|| async {
+        let mut pair = Pair::with_copy(&[BULK]).await;
+        pair.ages = vec![seconds(600)];
+        let mut before_shrinking = Vec::new();
+        for _ in 0..10 {
+            pair.edit(&[Edit::Write { path: "bulk", offset: 1_100_000, length: 1 }]);
+            pair.copy().await;
+            before_shrinking.push(pair.newest().await);
+            pair.edit(&[Edit::Resize { path: "bulk", size: 100 }]);
+            pair.copy().await;
+        }
+        let earlier = pair.kept(Side::Standby).await.earlier;
+        assert!(earlier.len() <= 5 && earlier.iter().all(|copy| copy.hold.is_none()), "{earlier:?}");
+        for taken in &before_shrinking[7..] {
+            assert!(pair.listed.files(host(1), *taken).is_some(), "{taken:?} is not in {earlier:?}");
+        }
+
+        for _ in 0..3 {
+            sleep(seconds(600)).await;
+            pair.copy().await;
+        }
+        assert!(!pair.has_earlier(Side::Standby, before_shrinking[9]).await);
+    });
+}
+
+#[test]
+fn too_many_held_copies_stop_no_copy_and_the_dropped_one_is_reported() {
+    run(|| async {
+        let mut pair = Pair::with_copy(&FILES).await;
+        let mut before_deletions = Vec::new();
+        for _ in 0..10 {
+            before_deletions.push(pair.newest().await);
+            pair.edit(&[Edit::RemoveAll]);
+            pair.copy().await;
+            pair.edit(&FILES);
+            pair.copy().await;
+        }
+        let kept = pair.kept(Side::Standby).await;
+        let held: Vec<_> = kept.earlier.iter().filter(|copy| copy.hold.is_some()).map(|copy| copy.taken).collect();
+        assert_eq!(held, [&before_deletions[..1], &before_deletions[3..]].concat());
+        assert_eq!(kept.dropped_at_limit, Some(before_deletions[2]));
+
+        pair.standby.site.tidy(&pair.standby.port.files(), held).await.unwrap();
+        assert_eq!(pair.kept(Side::Standby).await.dropped_at_limit, None);
+    });
+}
+
+#[test]
 fn copies_wait_for_a_held_one_until_there_is_room_or_it_is_released() {
     for is_released in [false, true] {
         run(move || async move {

@@ -133,3 +133,19 @@ fn after_a_failure_of_any_call_the_files_are_those_from_before_or_the_moment() {
         strike_each_call(Strike::Failure { kind, lasts: number == 0 }, 1 + 8 * number);
     }
 }
+
+#[test]
+fn too_many_held_copies_stop_no_restore() {
+    run(|| async {
+        let (mut pair, taken, _) = pair_with_earlier_copy().await;
+        let first_replaced = pair.restore(Side::Standby, taken).await.unwrap();
+        for _ in 0..9 {
+            sleep(seconds(3)).await;
+            pair.restore(Side::Standby, taken).await.unwrap();
+        }
+        let kept = pair.kept(Side::Owner).await;
+        assert!(kept.earlier.len() == 8 && kept.dropped_at_limit.is_some(), "{kept:?}");
+        pair.restore(Side::Owner, kept.earlier[0].taken).await.unwrap();
+        assert_eq!(pair.data.image(host(pair.owner.index)).difference(&first_replaced), "");
+    });
+}
