@@ -355,7 +355,7 @@ fn rebalancing_pauses_during_an_update_while_flows_still_leave_a_drained_relay()
         sleep(seconds(6)).await;
         let mut flow = fleet.open().await;
         let (archives, options) =
-            (vec![fleet.world.upload_release("0.4.1")], Options { batch: 1, observe_seconds: 0, force: false });
+            (vec![fleet.world.upload_release("0.5.1")], Options { batch: 1, observe_seconds: 0, force: false });
         fleet.world.propose(Action::Capability(UpdateAction::Start { archives, options }.into())).await.unwrap();
         for relay in [FRA, PAR] {
             drain(&fleet, relay, true).await;
