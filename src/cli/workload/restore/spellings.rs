@@ -10,27 +10,27 @@ use jiff::{
 };
 use postroad_core::time::WallTime;
 
-/// Each has `CLOCK` where the time of day is, if it has one, and may be followed by an offset.
+/// Each has `{clock}` where the time of day is, if it has one, and may be followed by an offset.
 const LAYOUTS: [&str; 14] = [
-    "%Y-%m-%d CLOCK",
-    "%Y-%m-%dTCLOCK",
-    "%Y/%m/%d CLOCK",
+    "%Y-%m-%d {clock}",
+    "%Y-%m-%dT{clock}",
+    "%Y/%m/%d {clock}",
     "%Y/%m/%d",
-    "%d.%m.%Y CLOCK",
+    "%d.%m.%Y {clock}",
     "%d.%m.%Y",
     // Redis
-    "%d %b %Y CLOCK",
+    "%d %b %Y {clock}",
     "%d %b %Y",
-    "%b %d %Y CLOCK",
-    "%b %d, %Y CLOCK",
+    "%b %d %Y {clock}",
+    "%b %d, %Y {clock}",
     // The access logs of nginx and Apache
-    "%d/%b/%Y:CLOCK",
+    "%d/%b/%Y:{clock}",
     // `date` and `git log`
-    "%a %b %d CLOCK %Y",
+    "%a %b %d {clock} %Y",
     // systemctl
-    "%a %Y-%m-%d CLOCK",
+    "%a %Y-%m-%d {clock}",
     // journalctl and syslog
-    "%b %d CLOCK",
+    "%b %d {clock}",
 ];
 
 const CLOCKS: [&str; 5] = ["%H:%M:%S%.f", "%H:%M", "%I:%M:%S %p", "%I:%M %p", "%I:%M%p"];
@@ -87,7 +87,7 @@ fn parse_rfc_2822(text: &str) -> Option<Timestamp> {
 }
 
 fn parse_layouts(text: &str, today: Date) -> Option<Timestamp> {
-    let formats = LAYOUTS.iter().flat_map(|layout| CLOCKS.map(|clock| layout.replace("CLOCK", clock)));
+    let formats = LAYOUTS.iter().flat_map(|layout| CLOCKS.map(|clock| layout.replace("{clock}", clock)));
     let mut formats = formats.flat_map(|format| OFFSETS.map(|offset| format!("{format}{offset}")));
     formats.find_map(|format| {
         let mut fields = strtime::parse(format, text).ok()?;

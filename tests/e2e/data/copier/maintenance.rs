@@ -1,6 +1,6 @@
 //! Real databases shrink their files without a deletion alert, and `rm -rf` of the same files raises one.
 
-use std::{fs, path::Path, process::Command, time::Duration};
+use std::{fs, path::Path, process::Command, sync::atomic::Ordering::Relaxed, time::Duration};
 
 use postroad_copier::Hold;
 use postroad_test_support::{
@@ -23,6 +23,9 @@ impl Mirror {
     async fn new() -> Self {
         let mut bed = CopierBed::new(&[]).await;
         bed.keep(&[Duration::from_hours(24)]);
+        for host in [&bed.owner, &bed.standby] {
+            host.watched.free.store(10 << 30, Relaxed);
+        }
         Self(bed)
     }
 
@@ -128,7 +131,7 @@ async fn mariadb_purges_its_binary_logs() {
     let data = Path::new(mariadb.ask(0, "select @@datadir").trim()).to_owned();
     mariadb.ask(
         0,
-        "set binlog_format = row; create database shop; use shop; create table log (line longtext) engine = myisam; \
+        "set binlog_format = row; use shop; create table log (line longtext) engine = myisam; \
          insert into log select repeat('x', 1000000) from seq_1_to_200; truncate log; flush binary logs",
     );
     let current_log = mariadb.ask(0, "show master status").split_whitespace().next().unwrap().to_owned();
