@@ -34,7 +34,7 @@ const LAYOUTS: [&str; 14] = [
 ];
 
 const CLOCKS: [&str; 5] = ["%H:%M:%S%.f", "%H:%M", "%I:%M:%S %p", "%I:%M %p", "%I:%M%p"];
-const OFFSETS: [&str; 5] = ["", "%z", " %z", "%:z", " %:z"];
+const OFFSETS: [&str; 5] = ["", "%z", " %z", "%:::z", " %:::z"];
 
 pub(super) fn parse(text: &str, now: WallTime) -> Option<WallTime> {
     let now = Timestamp::from_millisecond(now.0.try_into().ok()?).ok()?;
