@@ -324,7 +324,7 @@ impl Restic {
             call
         };
         let (mut ended, mut made) = self.store(&call(&["--"]), taken).await?;
-        if !ended.has_succeeded() && ended.has_damaged_parent() {
+        if !ended.has_succeeded() && ended.may_have_damaged_parent() {
             // Without the previous snapshot, restic reads every file and uploads what the repository is missing.
             (ended, made) = self.store(&call(&["--force", "--"]), taken).await?;
         }

@@ -93,6 +93,27 @@ fn a_lost_pack_raises_an_alert_and_the_next_backup_uploads_its_data_again() {
     }
 }
 
+/// Unlike a single host, a standby gives restic the same files every night, so restic skips those that are unchanged.
+#[test]
+fn the_next_backup_of_a_standby_uploads_the_unchanged_files_of_a_lost_pack_again() {
+    let Some(fleet) = DataHosts::start() else { return };
+    let Some(storage) = Storage::directory(fleet.hosts()) else { return };
+    fleet.create_data(0);
+    let site = Site { fleet, storage };
+    site.write_new_data();
+    let run = site.fleet.program("app", APP);
+    let options = "--on ams-1 --on fra-1 --max-pause 10";
+    site.hosts().say(0, &format!("workload add app --run {run} --data-in {DATA} {options}")).done();
+    site.hosts().until(0, "workload data app", |data| data["copy"].is_object());
+    let page = site.hosts().say(0, &site.storage.set_line()).done();
+    assert_eq!(page["workloads"]["app"]["last"]["node"], "fra-1");
+
+    fs::remove_file(site.largest_pack()).unwrap();
+    site.failed_backup("backups run app");
+    site.hosts().say(0, "backups run app").done();
+    site.assert_healthy_and_restorable();
+}
+
 #[test]
 fn a_repair_deletes_only_the_backups_whose_data_is_gone_for_good() {
     let Some(site) = Site::start("restic") else { return };

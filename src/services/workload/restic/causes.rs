@@ -55,10 +55,13 @@ impl Ended {
         self.outcome == Outcome::Exited(0) && !self.has_left_snapshot()
     }
 
-    /// Whether a backup found that the previous snapshot refers to data which the repository has lost.
-    pub(super) fn has_damaged_parent(&self) -> bool {
+    /// Whether a backup may have found that the previous snapshot refers to data which the repository has lost.
+    ///
+    /// The JSON output of restic 0.14 leaves out the reason, and reports such a file exactly like an unreadable one.
+    pub(super) fn may_have_damaged_parent(&self) -> bool {
         let phrases = ["not found in the repository index", "the repository could be damaged"];
-        self.errors.iter().any(|line| phrases.iter().any(|phrase| line.contains(phrase)))
+        self.outcome == Outcome::INCOMPLETE
+            || self.errors.iter().any(|line| phrases.iter().any(|phrase| line.contains(phrase)))
     }
 
     fn has_left_snapshot(&self) -> bool {
