@@ -38,7 +38,7 @@ pub const COMMANDS: &[(Reach, &str, &str)] = &[
     (Cluster, "apply", "-"),
     (Cluster, "audit", "-"),
     (Cluster, "backup", "-"),
-    (Cluster, "backups", "- disable list run set"),
+    (Cluster, "backups", "- disable list repair run set"),
     (Cluster, "balancer", "add list remove set show"),
     (Cluster, "certificate", "disable enable list renew"),
     (Cluster, "console", "-"),
