@@ -8,6 +8,7 @@ mod facts;
 mod firewall;
 mod fitness;
 pub(super) mod host_program;
+mod inputs;
 mod plan;
 mod ports;
 mod program;
@@ -23,7 +24,6 @@ mod steps;
 pub mod uninstall;
 #[doc(hidden)]
 pub mod upgrade;
-mod wanted;
 
 use std::path::PathBuf;
 
@@ -35,12 +35,12 @@ use postroad_host::output::{errors::Failure, format::plural, result::Output};
 use serde_json::json;
 
 use self::{
+    inputs::{DesiredCluster, InspectedHost, Roster, Site, highest},
     plan::{Host, Step},
     program::Program,
-    records::Records,
+    records::LocalFiles,
     shell::say,
-    steps::Work,
-    wanted::{Roster, Seen, Site, Wanted, highest},
+    steps::PlanExecutor,
 };
 use super::{Context, confirm, contexts::saved::Saved, passphrase};
 
@@ -74,13 +74,13 @@ pub(super) struct Hosts {
     #[arg(value_name = "TARGET", required = true)]
     targets: Vec<Target>,
     /// Hosts that share power or an uplink; repeat for each site [default: each host is a site of its own]
-    #[arg(long = "site", value_name = "NAME=HOST,HOST", value_parser = wanted::site)]
+    #[arg(long = "site", value_name = "NAME=HOST,HOST", value_parser = inputs::site)]
     sites: Vec<Site>,
     /// The name of a host's node [default: the first part of its host name]
-    #[arg(long = "name", value_name = "HOST=NAME", value_parser = wanted::name)]
+    #[arg(long = "name", value_name = "HOST=NAME", value_parser = inputs::name)]
     names: Vec<(String, Name)>,
     /// Where other nodes reach a control node [default: the address that ssh dials, port 9443]
-    #[arg(long = "advertise", value_name = "HOST=ADDRESS", value_parser = wanted::address)]
+    #[arg(long = "advertise", value_name = "HOST=ADDRESS", value_parser = inputs::address)]
     addresses: Vec<(String, String)>,
     /// Install this Debian package, tarball or program, or choose from a directory; repeat for each processor
     /// [default: this program]
@@ -107,8 +107,8 @@ pub(super) struct Hosts {
 }
 
 /// What is known of a cluster before its plan.
-struct Survey {
-    seen: Vec<Seen>,
+struct ClusterInspection {
+    inspected: Vec<InspectedHost>,
     /// A control node that has answered, and its answer.
     answered: Option<(Client, Roster)>,
     /// The name of the context to write, and what it holds now.
@@ -124,26 +124,26 @@ impl Command {
     /// # Errors
     /// When a host does not fit or does not answer, the plan is not confirmed, or a step fails.
     pub fn run(&self, context: &Context) -> Result<Output, Failure> {
-        let (wanted, bytes) = self.hosts.wanted(self.cluster.clone())?;
+        let (desired, bytes) = self.hosts.desired(self.cluster.clone())?;
         let saved = Saved::read(&self.cluster)?;
         let known: Vec<Target> = saved.iter().flat_map(Saved::targets).collect();
-        let mut seen = self.hosts.look(&wanted, known.clone())?;
+        let mut inspected = self.hosts.look(&desired, known.clone())?;
         // This comes before the plan, because an old program of a host may not let the command reach its node.
-        let has_caught_up = host_program::catch_up(&wanted, &bytes, &seen, self.hosts.yes)?;
+        let has_caught_up = host_program::catch_up(&desired, &bytes, &inspected, self.hosts.yes)?;
         if has_caught_up {
-            seen = self.hosts.look(&wanted, known)?;
+            inspected = self.hosts.look(&desired, known)?;
         }
-        let members = seen.iter().filter_map(|seen| Some((seen, seen.member_of(&self.cluster)?)));
+        let members = inspected.iter().filter_map(|inspected| Some((inspected, inspected.member_of(&self.cluster)?)));
         let controls = members.filter(|(_, member)| member.is_running && highest(&member.roles) == Role::Control);
         // The context's own hosts say which cluster is meant, and the newest node may not have the log yet.
-        let control = controls.min_by_key(|(seen, member)| (seen.is_named, member.id));
-        let control = control.map(|(seen, _)| Client::over_ssh(vec![seen.target.clone()]));
+        let control = controls.min_by_key(|(inspected, member)| (inspected.is_named, member.id));
+        let control = control.map(|(inspected, _)| Client::over_ssh(vec![inspected.target.clone()]));
         let answered = control.map(|client| steps::roster(&client).map(|roster| (client, roster))).transpose()?;
         self.hosts.carry_out(
             context,
-            wanted,
+            desired,
             &bytes,
-            Survey { seen, answered, context: Some(self.cluster.clone()), saved, has_caught_up },
+            ClusterInspection { inspected, answered, context: Some(self.cluster.clone()), saved, has_caught_up },
         )
     }
 }
@@ -156,7 +156,7 @@ impl Hosts {
         let saved = context.saved()?;
         let (status, _) = client.call(endpoint::STATUS_SHOW.request())?;
         let roster = steps::roster(&client)?;
-        let (wanted, bytes) = self.wanted(status.cluster)?;
+        let (desired, bytes) = self.desired(status.cluster)?;
         let is_control = |name| roster.node(name).is_some_and(|node| node.role == Role::Control && node.is_alive);
         let controls = match (&saved, client.target()) {
             (Some(saved), _) => {
@@ -165,14 +165,20 @@ impl Hosts {
             (None, Some(target)) => vec![target.clone()],
             (None, None) => vec!["localhost".parse()?],
         };
-        let seen = self.look(&wanted, controls)?;
+        let inspected = self.look(&desired, controls)?;
         let name = saved.as_ref().map(|saved| saved.name.clone());
-        let survey = Survey { seen, answered: Some((client, roster)), context: name, saved, has_caught_up: false };
-        self.carry_out(context, wanted, &bytes, survey)
+        let survey = ClusterInspection {
+            inspected,
+            answered: Some((client, roster)),
+            context: name,
+            saved,
+            has_caught_up: false,
+        };
+        self.carry_out(context, desired, &bytes, survey)
     }
 
-    fn wanted(&self, cluster: Name) -> Result<(Wanted, Vec<u8>), Failure> {
-        let release_key = self.release_key.as_deref().map(wanted::release_key).transpose()?;
+    fn desired(&self, cluster: Name) -> Result<(DesiredCluster, Vec<u8>), Failure> {
+        let release_key = self.release_key.as_deref().map(inputs::release_key).transpose()?;
         let (program, bytes) = Program::read_all(&self.package)?;
         let sites = self.sites.iter().flat_map(|site| site.0.clone()).collect();
         let names = self.names.clone();
@@ -180,7 +186,7 @@ impl Hosts {
         let installs_docker = !self.no_docker;
         let installs_restic = !self.no_restic;
         let replaces = Vec::new();
-        let wanted = Wanted {
+        let desired = DesiredCluster {
             cluster,
             program,
             sites,
@@ -191,50 +197,51 @@ impl Hosts {
             installs_docker,
             installs_restic,
         };
-        Ok((wanted, bytes))
+        Ok((desired, bytes))
     }
 
     /// Looks at the targets, and then at those of `known` that answer.
-    fn look(&self, wanted: &Wanted, mut known: Vec<Target>) -> Result<Vec<Seen>, Failure> {
+    fn look(&self, desired: &DesiredCluster, mut known: Vec<Target>) -> Result<Vec<InspectedHost>, Failure> {
         say(&format!("looking at {}", plural(self.targets.len() as u64, "host")));
         if passphrase::is_interactive() {
             // The questions of several logins would be mixed up.
             self.targets.iter().try_for_each(shell::log_in)?;
         }
         known.retain(|target| !self.targets.contains(target));
-        let named = shell::each(&self.targets, |target| shell::look(target, &wanted.program, true));
-        let mut seen = named.into_iter().collect::<Result<Vec<_>, _>>()?;
-        for looked in shell::each(&known, |target| shell::look(target, &wanted.program, false)) {
+        let named = shell::each(&self.targets, |target| shell::look(target, &desired.program, true));
+        let mut inspected = named.into_iter().collect::<Result<Vec<_>, _>>()?;
+        for looked in shell::each(&known, |target| shell::look(target, &desired.program, false)) {
             match looked {
-                Ok(looked) => seen.push(looked),
+                Ok(looked) => inspected.push(looked),
                 Err(failure) => say(&format!("leaving out a host of the cluster: {}", failure.message)),
             }
         }
-        Ok(seen)
+        Ok(inspected)
     }
 
     fn carry_out(
         &self,
         context: &Context,
-        mut wanted: Wanted,
+        mut desired: DesiredCluster,
         bytes: &[u8],
-        survey: Survey,
+        survey: ClusterInspection,
     ) -> Result<Output, Failure> {
-        let Survey { seen, answered, context: name, saved, has_caught_up } = survey;
+        let ClusterInspection { inspected, answered, context: name, saved, has_caught_up } = survey;
         let (client, roster) = answered.unzip();
         // Also where an interrupted run has created the cluster.
-        let is_setup =
-            roster.as_ref().is_none_or(|roster| roster.nodes.iter().all(|node| named(&seen, &wanted, &node.name)));
+        let is_setup = roster
+            .as_ref()
+            .is_none_or(|roster| roster.nodes.iter().all(|node| named(&inspected, &desired, &node.name)));
         if !self.yes && passphrase::is_interactive() {
-            questions::ask(&mut wanted, &seen, roster.as_ref())?;
+            questions::ask(&mut desired, &inspected, roster.as_ref())?;
         }
-        let mut plan = plan::plan(&wanted, &seen, roster.as_ref())?;
-        let cluster = &wanted.cluster;
-        let records = Records::plan(cluster, name, saved, self.authority.as_deref(), &plan, &seen)?;
+        let mut plan = plan::plan(&desired, &inspected, roster.as_ref())?;
+        let cluster = &desired.cluster;
+        let records = LocalFiles::plan(cluster, name, saved, self.authority.as_deref(), &plan, &inspected)?;
         let here = records.describe();
         let changes = plan.has(|_| true) || !here.is_empty();
         if changes {
-            say(&format!("\n{}", show::plan(&wanted, &plan, &here, context.style)));
+            say(&format!("\n{}", show::plan(&desired, &plan, &here, context.style)));
             confirm(self.yes, "the hosts will be changed as the plan says")?;
         }
         let authority = records.open(cluster, &plan, self.passphrase_file.as_deref())?;
@@ -243,8 +250,13 @@ impl Hosts {
         let client = client.unwrap_or_else(|| {
             Client::over_ssh(plan.hosts.iter().filter(is_first).map(|host| host.target().clone()).collect())
         });
-        let work =
-            Work { plan: &plan, program: &wanted.program, bytes, authority: authority.as_ref(), client: &client };
+        let work = PlanExecutor {
+            plan: &plan,
+            program: &desired.program,
+            bytes,
+            authority: authority.as_ref(),
+            client: &client,
+        };
         let warnings = work.prepare()?;
         records.save()?;
         work.complete()?;
@@ -265,17 +277,18 @@ impl Hosts {
             "context": records.after.as_ref().map(|saved| &saved.name),
             "authority": records.authority.exists().then(|| records.authority.to_string_lossy()),
             "changed": has_changed,
-            "nodes": show::nodes(&wanted, &plan),
+            "nodes": show::nodes(&desired, &plan),
         });
         Ok(Output::new(data, parts.join("\n\n"))
             .warn(warnings)
             .warn(show::notes(&plan))
-            .warn(shell::password_notes(&seen)))
+            .warn(shell::password_notes(&inspected)))
     }
 }
 
 /// Whether the command names the host of this node.
-fn named(seen: &[Seen], wanted: &Wanted, node: &str) -> bool {
-    seen.iter()
-        .any(|seen| seen.is_named && seen.member_of(&wanted.cluster).is_some_and(|member| member.name.as_str() == node))
+fn named(inspected: &[InspectedHost], desired: &DesiredCluster, node: &str) -> bool {
+    inspected.iter().any(|inspected| {
+        inspected.is_named && inspected.member_of(&desired.cluster).is_some_and(|member| member.name.as_str() == node)
+    })
 }

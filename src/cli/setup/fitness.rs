@@ -2,15 +2,15 @@
 
 use postroad_host::output::errors::Failure;
 
-use super::{configuration::PATH, program::Program, wanted::Seen};
+use super::{configuration::PATH, inputs::InspectedHost, program::Program};
 
-pub(super) fn unfit(host: &Seen, why: &str, hint: &str) -> Failure {
+pub(super) fn unfit(host: &InspectedHost, why: &str, hint: &str) -> Failure {
     Failure::refused("HOST_UNFIT", format!("{} {why}", host.target)).hint(hint)
 }
 
 /// One machine has one node, by whichever names, addresses and users it is reached.
-pub(super) fn check_distinct(seen: &[Seen]) -> Result<(), Failure> {
-    let named: Vec<&Seen> = seen.iter().filter(|host| host.is_named).collect();
+pub(super) fn check_distinct(inspected: &[InspectedHost]) -> Result<(), Failure> {
+    let named: Vec<&InspectedHost> = inspected.iter().filter(|host| host.is_named).collect();
     for (index, host) in named.iter().enumerate() {
         if let Some(earlier) = named[..index].iter().find(|earlier| earlier.facts.is_same_machine(&host.facts)) {
             let message =
@@ -22,7 +22,7 @@ pub(super) fn check_distinct(seen: &[Seen]) -> Result<(), Failure> {
 }
 
 /// Whether setup can run a node there at all.
-pub(super) fn check_system(host: &Seen) -> Result<(), Failure> {
+pub(super) fn check_system(host: &InspectedHost) -> Result<(), Failure> {
     let facts = &host.facts;
     if facts.text("system") != "Linux" {
         return Err(unfit(host, &format!("runs {}", facts.text("system")), "Postroad needs Linux"));
@@ -40,7 +40,7 @@ pub(super) fn check_system(host: &Seen) -> Result<(), Failure> {
 }
 
 /// The first of the programs that fits the host. A refusal is about the one for its processor.
-pub(super) fn choose_program<'a>(host: &Seen, programs: &'a Program) -> Result<&'a Program, Failure> {
+pub(super) fn choose_program<'a>(host: &InspectedHost, programs: &'a Program) -> Result<&'a Program, Failure> {
     let fitting = programs.all().find(|program| check_program(host, program).is_ok());
     let program = fitting.unwrap_or_else(|| programs.for_machine(&host.facts.text("machine")));
     check_program(host, program)?;
@@ -48,7 +48,7 @@ pub(super) fn choose_program<'a>(host: &Seen, programs: &'a Program) -> Result<&
 }
 
 /// Whether the host can execute the program.
-pub(super) fn check_runs(host: &Seen, program: &Program) -> Result<(), Failure> {
+pub(super) fn check_runs(host: &InspectedHost, program: &Program) -> Result<(), Failure> {
     let facts = &host.facts;
     let machine = facts.text("machine");
     if let Some(needed) = program.machine.filter(|needed| *needed != machine) {
@@ -73,7 +73,7 @@ pub(super) fn check_runs(host: &Seen, program: &Program) -> Result<(), Failure> 
 }
 
 /// Whether the program can become the host's own.
-pub(super) fn check_program(host: &Seen, program: &Program) -> Result<(), Failure> {
+pub(super) fn check_program(host: &InspectedHost, program: &Program) -> Result<(), Failure> {
     check_runs(host, program)?;
     let facts = &host.facts;
     if program.is_debian_package && !facts.has("apt") {
@@ -87,7 +87,7 @@ pub(super) fn check_program(host: &Seen, program: &Program) -> Result<(), Failur
 }
 
 /// A control node needs its port for both protocols.
-pub(super) fn check_port(host: &Seen, port: u16) -> Result<(), Failure> {
+pub(super) fn check_port(host: &InspectedHost, port: u16) -> Result<(), Failure> {
     let holder = |protocol: &str| Some((protocol.to_uppercase(), host.facts.holder(protocol, port)?));
     let Some((protocol, holder)) = holder("tcp").or_else(|| holder("udp")) else { return Ok(()) };
     let message = format!("{holder} listens on {protocol} port {port} of {}, which its node needs", host.target);

@@ -10,19 +10,19 @@ use postroad_host::output::{errors::Failure, format::plural};
 
 use super::{
     fitness::{self, unfit},
+    inputs::{DesiredCluster, InspectedHost},
     program::Program,
     shell::{self, each, say},
-    wanted::{Seen, Wanted},
 };
 use crate::cli::{Context, confirm, passphrase};
 
 /// The release of the host's own program.
-pub(super) fn host_release(host: &Seen) -> String {
+pub(super) fn host_release(host: &InspectedHost) -> String {
     host.facts.text("host-release")
 }
 
 /// The release of its node. It is empty unless systemd runs that, and during a reload.
-pub(super) fn node_release(host: &Seen) -> String {
+pub(super) fn node_release(host: &InspectedHost) -> String {
     if host.facts.has("active") { host.facts.text("node-release") } else { String::new() }
 }
 
@@ -34,7 +34,7 @@ pub(super) fn install(target: &Target, program: &Program, bytes: &[u8]) -> Resul
 }
 
 /// Looks at the hosts of a context, and returns those that let it.
-pub(super) fn look(targets: &[Target], programs: &Program) -> Vec<Seen> {
+pub(super) fn look(targets: &[Target], programs: &Program) -> Vec<InspectedHost> {
     say(&format!("looking at {}", plural(targets.len() as u64, "host")));
     if passphrase::is_interactive() {
         for target in targets {
@@ -42,30 +42,30 @@ pub(super) fn look(targets: &[Target], programs: &Program) -> Vec<Seen> {
             let _ = shell::log_in(target);
         }
     }
-    let mut seen = Vec::new();
+    let mut inspected = Vec::new();
     for looked in each(targets, |target| shell::look(target, programs, false)) {
         match looked {
-            Ok(host) => seen.push(host),
+            Ok(host) => inspected.push(host),
             Err(failure) => say(&format!("leaving out a host: {}", failure.message)),
         }
     }
-    seen
+    inspected
 }
 
 /// The hosts whose own program is to change.
 #[derive(Default)]
 pub(super) struct Replacements<'a> {
-    hosts: Vec<(&'a Seen, &'a Program)>,
+    hosts: Vec<(&'a InspectedHost, &'a Program)>,
     /// The hosts for which the command has no program, and the remedy.
     pub(super) notes: Vec<String>,
 }
 
 impl<'a> Replacements<'a> {
     /// Gives the host this release, unless it has that or a later one.
-    pub(super) fn add(&mut self, host: &'a Seen, release: &str, programs: &'a Program) {
+    pub(super) fn add(&mut self, host: &'a InspectedHost, release: &str, programs: &'a Program) {
         let own = host_release(host);
-        let Some(wanted) = ReleaseVersion::parse(release) else { return };
-        if own == release || ReleaseVersion::parse(&own).is_none_or(|own| own > wanted) {
+        let Some(desired) = ReleaseVersion::parse(release) else { return };
+        if own == release || ReleaseVersion::parse(&own).is_none_or(|own| own > desired) {
             return;
         }
         // A package's file is replaced only by a package, and any other file only by a plain program.
@@ -94,7 +94,7 @@ impl<'a> Replacements<'a> {
     }
 
     pub(super) fn carry_out(&self, bytes: &[u8]) -> Result<(), Failure> {
-        let replace = |(host, program): &(&Seen, &Program)| {
+        let replace = |(host, program): &(&InspectedHost, &Program)| {
             let target = &host.target;
             say(&format!("{target}: replacing the host's own program"));
             let release = program.version.as_deref().unwrap_or_default();
@@ -111,11 +111,17 @@ impl<'a> Replacements<'a> {
 
 /// For `setup`: gives the cluster's hosts the release that an update has given their nodes. Returns whether any has
 /// changed.
-pub(super) fn catch_up(wanted: &Wanted, bytes: &[u8], seen: &[Seen], yes: bool) -> Result<bool, Failure> {
-    let members: Vec<&Seen> = seen.iter().filter(|host| host.member_of(&wanted.cluster).is_some()).collect();
+pub(super) fn catch_up(
+    desired: &DesiredCluster,
+    bytes: &[u8],
+    inspected: &[InspectedHost],
+    yes: bool,
+) -> Result<bool, Failure> {
+    let members: Vec<&InspectedHost> =
+        inspected.iter().filter(|host| host.member_of(&desired.cluster).is_some()).collect();
     let mut replacements = Replacements::default();
     for host in &members {
-        replacements.add(host, &node_release(host), &wanted.program);
+        replacements.add(host, &node_release(host), &desired.program);
     }
     for note in &replacements.notes {
         say(note);
@@ -131,8 +137,8 @@ pub(super) fn catch_up(wanted: &Wanted, bytes: &[u8], seen: &[Seen], yes: bool) 
 }
 
 /// Refuses hosts whose programs are all of a release before 0.3.0, which have neither `connect` nor `service inspect`.
-pub(super) fn check_connects<'a>(hosts: impl IntoIterator<Item = &'a Seen>) -> Result<(), Failure> {
-    let running: Vec<&Seen> = hosts.into_iter().filter(|host| host.facts.has("active")).collect();
+pub(super) fn check_connects<'a>(hosts: impl IntoIterator<Item = &'a InspectedHost>) -> Result<(), Failure> {
+    let running: Vec<&InspectedHost> = hosts.into_iter().filter(|host| host.facts.has("active")).collect();
     let Some(host) = running.first() else { return Ok(()) };
     if running.iter().any(|host| !host.facts.has("status")) {
         return Ok(());
@@ -194,7 +200,8 @@ mod tests {
         ] {
             let facts = format!(";active;program {directory}/postroad;host-release {own};node-release {runs}");
             let facts = Facts::parse(&facts.replace(';', "\n@postroad "));
-            let host = Seen { target: "root@a".parse().unwrap(), dialled: "a".to_owned(), is_named: true, facts };
+            let host =
+                InspectedHost { target: "root@a".parse().unwrap(), dialled: "a".to_owned(), is_named: true, facts };
             let mut replacements = Replacements::default();
             replacements.add(&host, &node_release(&host), &programs);
             let found = (replacements.describe().is_some(), !replacements.notes.is_empty());

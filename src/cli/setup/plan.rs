@@ -3,6 +3,7 @@
 //! Nothing records how far an earlier run got. Each step follows from the facts, so the same command goes on anywhere.
 
 mod address;
+mod edits;
 #[cfg(test)]
 pub(super) mod tests;
 
@@ -13,12 +14,13 @@ use postroad_cluster::{
 };
 use postroad_host::output::errors::Failure;
 
+use self::edits::Edits;
 use super::{
     configuration::{Configuration, Edit},
     docker,
     fitness::{self, unfit},
+    inputs::{DesiredCluster, EnrolledNode, InspectedHost, Roster, highest, split},
     restic::{self, Restic},
-    wanted::{Enrolled, Roster, Seen, Wanted, highest, split},
 };
 use crate::cli::service::inspect::Membership;
 
@@ -52,7 +54,7 @@ pub(super) enum Step {
 
 #[derive(Clone, Debug)]
 pub(super) struct Host {
-    pub(super) seen: Seen,
+    pub(super) inspected: InspectedHost,
     pub(super) name: Name,
     pub(super) role: Role,
     /// Where other nodes reach it. A plain node needs none, and that of a stopped member may be unknown.
@@ -82,7 +84,7 @@ pub(super) struct Plan {
 
 impl Host {
     pub(super) const fn target(&self) -> &Target {
-        &self.seen.target
+        &self.inspected.target
     }
 
     pub(super) fn edits(&self) -> &[Edit] {
@@ -102,14 +104,14 @@ impl Host {
 
 impl Plan {
     pub(super) fn named(&self) -> impl Iterator<Item = &Host> {
-        self.hosts.iter().filter(|host| host.seen.is_named)
+        self.hosts.iter().filter(|host| host.inspected.is_named)
     }
 
     pub(super) fn has(&self, is_meant: impl Fn(&Step) -> bool) -> bool {
         self.hosts.iter().flat_map(|host| &host.steps).any(is_meant)
     }
 
-    pub(super) fn enrolled(&self) -> impl Iterator<Item = &Enrolled> {
+    pub(super) fn enrolled(&self) -> impl Iterator<Item = &EnrolledNode> {
         self.roster.iter().flat_map(|roster| &roster.nodes)
     }
 
@@ -121,38 +123,46 @@ impl Plan {
 }
 
 /// `roster` is what a control node has answered, if one runs.
-pub(super) fn plan(wanted: &Wanted, seen: &[Seen], roster: Option<&Roster>) -> Result<Plan, Failure> {
-    fitness::check_distinct(seen)?;
-    let roster = roster.cloned().map_or_else(|| stopped_roster(wanted, seen), |roster| Ok(Some(roster)))?;
+pub(super) fn plan(
+    desired: &DesiredCluster,
+    inspected: &[InspectedHost],
+    roster: Option<&Roster>,
+) -> Result<Plan, Failure> {
+    fitness::check_distinct(inspected)?;
+    let roster = roster.cloned().map_or_else(|| stopped_roster(desired, inspected), |roster| Ok(Some(roster)))?;
     let mut plan = Plan { hosts: Vec::new(), roster, notes: Vec::new() };
     let mut controls = plan.enrolled().filter(|node| node.role == Role::Control).count();
     let mut configurations = Vec::new();
-    for seen in seen.iter().filter(|seen| seen.is_named) {
-        fitness::check_system(seen)?;
-        let configuration = Configuration::parse(&seen.facts.configuration()).map_err(|why| {
-            unfit(seen, &format!("has an error in its configuration: {why}"), "Correct it, and run this command again")
+    for inspected in inspected.iter().filter(|inspected| inspected.is_named) {
+        fitness::check_system(inspected)?;
+        let configuration = Configuration::parse(&inspected.facts.configuration()).map_err(|why| {
+            unfit(
+                inspected,
+                &format!("has an error in its configuration: {why}"),
+                "Correct it, and run this command again",
+            )
         })?;
-        let host = place(wanted, seen, &configuration, &plan, &mut controls)?;
+        let host = place(desired, inspected, &configuration, &plan, &mut controls)?;
         plan.hosts.push(host);
         configurations.push(configuration);
     }
-    check_mentions(wanted, &plan)?;
+    check_mentions(desired, &plan)?;
     let has_ipv6 = plan.enrolled().filter_map(|node| node.address.as_ref()).any(|address| address.starts_with('['));
     let gains_ipv6 =
         plan.hosts.iter().zip(&configurations).any(|(host, configuration)| address::needs_ipv6(host, configuration));
     let uses_ipv6 = has_ipv6 || gains_ipv6;
     for (host, configuration) in plan.hosts.iter_mut().zip(&configurations) {
-        equip(wanted, host, configuration, uses_ipv6)?;
+        equip(desired, host, configuration, uses_ipv6)?;
     }
-    for seen in seen.iter().filter(|seen| !seen.is_named) {
+    for inspected in inspected.iter().filter(|inspected| !inspected.is_named) {
         let is_ours =
             |member: &Membership| plan.roster.as_ref().is_some_and(|roster| roster.fingerprint == member.fingerprint);
-        let Some(member) = seen.member_of(&wanted.cluster).filter(is_ours) else { continue };
+        let Some(member) = inspected.member_of(&desired.cluster).filter(is_ours) else { continue };
         // The cluster says what a host is. One that was removed or is compromised may call itself a control node.
         let enrolled = plan.roster.as_ref().and_then(|roster| roster.node(&member.name));
         let Some(role) = enrolled.map(|node| node.role) else { continue };
         if member.is_running && plan.hosts.iter().all(|host| host.name != member.name) {
-            plan.hosts.push(bare(seen, member.name, role));
+            plan.hosts.push(bare(inspected, member.name, role));
         }
     }
     give_votes(&mut plan, controls);
@@ -160,16 +170,17 @@ pub(super) fn plan(wanted: &Wanted, seen: &[Seen], roster: Option<&Roster>) -> R
 }
 
 /// What the hosts tell of a cluster whose control nodes do not run.
-fn stopped_roster(wanted: &Wanted, seen: &[Seen]) -> Result<Option<Roster>, Failure> {
-    let members: Vec<_> = seen.iter().filter_map(|seen| Some((seen, seen.member_of(&wanted.cluster)?))).collect();
+fn stopped_roster(desired: &DesiredCluster, inspected: &[InspectedHost]) -> Result<Option<Roster>, Failure> {
+    let members: Vec<_> =
+        inspected.iter().filter_map(|inspected| Some((inspected, inspected.member_of(&desired.cluster)?))).collect();
     let Some((first, _)) = members.first() else { return Ok(None) };
     let Some((_, control)) =
-        members.iter().find(|(seen, member)| seen.is_named && highest(&member.roles) == Role::Control)
+        members.iter().find(|(inspected, member)| inspected.is_named && highest(&member.roles) == Role::Control)
     else {
-        let message = format!("{} belongs to {}, but no control node of it answers", first.target, wanted.cluster);
+        let message = format!("{} belongs to {}, but no control node of it answers", first.target, desired.cluster);
         return Err(Failure::unreachable(message).hint("Name the hosts of its control nodes too"));
     };
-    let enrolled = |(_, member): &(&Seen, Membership)| Enrolled {
+    let enrolled = |(_, member): &(&InspectedHost, Membership)| EnrolledNode {
         name: member.name.to_string(),
         role: highest(&member.roles),
         address: None,
@@ -179,7 +190,7 @@ fn stopped_roster(wanted: &Wanted, seen: &[Seen]) -> Result<Option<Roster>, Fail
         // The founder votes from the start, and a promotion may be repeated.
         is_promoted: member.id == NodeId(1),
     };
-    let mut nodes: Vec<Enrolled> = Vec::new();
+    let mut nodes: Vec<EnrolledNode> = Vec::new();
     for node in members.iter().map(enrolled) {
         if nodes.iter().all(|known| known.name != node.name) {
             nodes.push(node);
@@ -188,15 +199,15 @@ fn stopped_roster(wanted: &Wanted, seen: &[Seen]) -> Result<Option<Roster>, Fail
     Ok(Some(Roster { fingerprint: control.fingerprint.clone(), nodes }))
 }
 
-fn bare(seen: &Seen, name: Name, role: Role) -> Host {
+fn bare(inspected: &InspectedHost, name: Name, role: Role) -> Host {
     Host {
-        seen: seen.clone(),
+        inspected: inspected.clone(),
         name,
         role,
         address: None,
         site: None,
         machine: None,
-        program: seen.facts.text("program"),
+        program: inspected.facts.text("program"),
         has_workloads: false,
         has_engine: false,
         has_compose: false,
@@ -216,9 +227,9 @@ fn given<'a, T>(values: &'a [(String, T)], target: &Target, name: Option<&Name>)
 }
 
 /// A misspelled host would silently get the default.
-fn check_mentions(wanted: &Wanted, plan: &Plan) -> Result<(), Failure> {
-    let words = wanted.sites.iter().chain(&wanted.names).map(|(word, _)| word);
-    for word in words.chain(wanted.addresses.iter().map(|(word, _)| word)) {
+fn check_mentions(desired: &DesiredCluster, plan: &Plan) -> Result<(), Failure> {
+    let words = desired.sites.iter().chain(&desired.names).map(|(word, _)| word);
+    for word in words.chain(desired.addresses.iter().map(|(word, _)| word)) {
         if !plan.hosts.iter().any(|host| is_called(host.target(), Some(&host.name), word)) {
             let hosts = some(plan.hosts.iter().map(|host| host.target().host()));
             return Err(
@@ -231,25 +242,25 @@ fn check_mentions(wanted: &Wanted, plan: &Plan) -> Result<(), Failure> {
 
 /// The host's name, role and address, and how it enters the cluster.
 fn place(
-    wanted: &Wanted,
-    seen: &Seen,
+    desired: &DesiredCluster,
+    inspected: &InspectedHost,
     configuration: &Configuration,
     plan: &Plan,
     controls: &mut usize,
 ) -> Result<Host, Failure> {
-    let target = &seen.target;
-    let facts = &seen.facts;
+    let target = &inspected.target;
+    let facts = &inspected.facts;
     let wipe = "systemctl disable --now postroad && mv /var/lib/postroad /var/lib/postroad.old";
     let warning = "The data of your projects in /var/lib/postroad/mounts moves too, so keep the moved directory";
     let member = facts.membership().map_err(|why| {
         let hint = format!("If its node is of no use any more, run there: {wipe}. {warning}");
-        unfit(seen, &format!("may belong to a cluster: {why}"), &hint)
+        unfit(inspected, &format!("may belong to a cluster: {why}"), &hint)
     })?;
     let roster = plan.roster.clone().unwrap_or_default();
     if let Some(member) = &member {
         let is_removed = roster.node(&member.name).is_none();
         if member.fingerprint != roster.fingerprint || is_removed {
-            let whose = match (member.cluster == wanted.cluster, member.fingerprint == roster.fingerprint) {
+            let whose = match (member.cluster == desired.cluster, member.fingerprint == roster.fingerprint) {
                 (_, true) => format!("{}, which has removed it", member.cluster),
                 (true, _) => format!("another cluster that is also called {}", member.cluster),
                 _ => format!("the cluster {}", member.cluster),
@@ -262,34 +273,39 @@ fn place(
             .hint(format!("To free the host, run there: {leave}{wipe}. {warning}")));
         }
         if member.is_running && !facts.has("active") {
-            return Err(unfit(seen, "runs its node outside systemd", "Stop that node, and run this command again"));
+            return Err(unfit(
+                inspected,
+                "runs its node outside systemd",
+                "Stop that node, and run this command again",
+            ));
         }
     }
     let rename = format!("--name {target}=NAME");
     let own = || facts.text("hostname").to_lowercase().split('.').next()?.parse().ok();
-    let chosen = given(&wanted.names, target, None).cloned();
+    let chosen = given(&desired.names, target, None).cloned();
     let name = member.as_ref().map(|member| member.name.clone()).or_else(|| chosen.clone());
     let name = name.or_else(|| configuration.get("node.name")?.parse().ok()).or_else(own);
-    let name = name.ok_or_else(|| unfit(seen, "has a host name that no node can have", &format!("Add {rename}")))?;
+    let name =
+        name.ok_or_else(|| unfit(inspected, "has a host name that no node can have", &format!("Add {rename}")))?;
     let taken = |message: String, hint: String| Err(Failure::refused("HOST_NAME_TAKEN", message).hint(hint));
     if chosen.is_some_and(|chosen| chosen != name) {
-        let hint = if wanted.replaces.is_empty() { "Leave out --name" } else { "Name an empty server" };
-        return Err(unfit(seen, &format!("is the node {name} already, and a node keeps its name"), hint));
+        let hint = if desired.replaces.is_empty() { "Leave out --name" } else { "Name an empty server" };
+        return Err(unfit(inspected, &format!("is the node {name} already, and a node keeps its name"), hint));
     }
     if let Some(other) = plan.hosts.iter().find(|host| host.name == name) {
         let message = format!("{} and {target} would both be the node {name}", other.target());
         return taken(message, format!("Name each host once, or add {rename}"));
     }
     let enrolled = roster.node(&name);
-    let takes_place = wanted.replaces.contains(&name);
+    let takes_place = desired.replaces.contains(&name);
     if member.is_none() && enrolled.is_some() && !facts.has("token") && !takes_place {
-        let cluster = &wanted.cluster;
+        let cluster = &desired.cluster;
         let hint =
             format!("Add {rename}. If this host replaces that node: postroad recover {cluster} --off {name}={target}");
-        return taken(format!("{} has a node {name} already, and {target} is not that node", wanted.cluster), hint);
+        return taken(format!("{} has a node {name} already, and {target} is not that node", desired.cluster), hint);
     }
     let role = enrolled.map_or(if *controls < VOTERS { Role::Control } else { Role::Node }, |node| node.role);
-    let mut host = bare(seen, name, role);
+    let mut host = bare(inspected, name, role);
     if member.is_none() {
         let founds = plan.roster.is_none() && plan.hosts.is_empty();
         let joins = if takes_place { Step::TakePlace } else { Step::Join { resumes: enrolled.is_some() } };
@@ -298,50 +314,29 @@ fn place(
     }
     if role != Role::Node {
         let enrolled_at = enrolled.and_then(|node| node.address.as_deref());
-        host.address = address::choose(wanted, &host, configuration, enrolled_at, plan)?;
+        host.address = address::choose(desired, &host, configuration, enrolled_at, plan)?;
     }
     Ok(host)
 }
 
-/// Collects the keys that a host lacks.
-struct Edits<'a> {
-    configuration: &'a Configuration,
-    /// The name of the node that a new host was before. Another host may have that name, and its domains, by now.
-    former_name: Option<String>,
-    list: Vec<Edit>,
-}
-
-impl Edits<'_> {
-    fn set(&mut self, key: &'static str, value: String) {
-        let before = self.configuration.get(key);
-        if before.as_ref() != Some(&value) {
-            self.list.push(Edit { key, value, before });
-        }
-    }
-
-    /// Leaves the operator's value alone, and returns the one that will hold.
-    fn fill(&mut self, key: &'static str, value: &str) -> String {
-        let is_inherited = |value: &String| key.starts_with("domain.") && self.former_name.as_ref() == Some(value);
-        let own = self.configuration.get(key).filter(|value| !is_inherited(value));
-        let value = own.unwrap_or_else(|| value.to_owned());
-        self.set(key, value.clone());
-        value
-    }
-}
-
 /// The host's program, engine, restic, configuration and service.
-fn equip(wanted: &Wanted, host: &mut Host, configuration: &Configuration, uses_ipv6: bool) -> Result<(), Failure> {
-    let seen = host.seen.clone();
-    let facts = &seen.facts;
+fn equip(
+    desired: &DesiredCluster,
+    host: &mut Host,
+    configuration: &Configuration,
+    uses_ipv6: bool,
+) -> Result<(), Failure> {
+    let inspected = host.inspected.clone();
+    let facts = &inspected.facts;
     let is_new = host.is_new();
-    let is_running = seen.member_of(&wanted.cluster).is_some_and(|member| member.is_running);
+    let is_running = inspected.member_of(&desired.cluster).is_some_and(|member| member.is_running);
     let mut steps = Vec::new();
     let former_name = if is_new { configuration.get("node.name") } else { None };
     let mut edits = Edits { configuration, former_name, list: Vec::new() };
     // A member keeps its program: an update changes it in turn, and takes it back if it fails.
-    let has_program = wanted.program.all().any(|program| facts.text("digest").starts_with(&program.digest));
+    let has_program = desired.program.all().any(|program| facts.text("digest").starts_with(&program.digest));
     if is_new && !has_program {
-        fitness::choose_program(&seen, &wanted.program)?.path().clone_into(&mut host.program);
+        fitness::choose_program(&inspected, &desired.program)?.path().clone_into(&mut host.program);
         steps.push(Step::Program);
     }
 
@@ -349,7 +344,7 @@ fn equip(wanted: &Wanted, host: &mut Host, configuration: &Configuration, uses_i
         edits.set("node.name", host.name.to_string());
     }
     host.machine = edits.fill("domain.host", host.name.as_str()).parse().ok();
-    if let Some(site) = given(&wanted.sites, &seen.target, Some(&host.name)) {
+    if let Some(site) = given(&desired.sites, &inspected.target, Some(&host.name)) {
         edits.set("domain.power", site.to_string());
         edits.set("domain.network", site.to_string());
         host.site = Some(site.to_string());
@@ -366,7 +361,7 @@ fn equip(wanted: &Wanted, host: &mut Host, configuration: &Configuration, uses_i
             edits.fill("listen.relay", &format!("{}:{port}", if uses_ipv6 { "[::]" } else { "0.0.0.0" }));
         }
         let port = configuration.get("listen.relay").and_then(|listen| Some(split(&listen)?.1)).unwrap_or(port);
-        fitness::check_port(&seen, port)?;
+        fitness::check_port(&inspected, port)?;
         host.opens.push(port);
     }
     if uses_ipv6 {
@@ -384,7 +379,7 @@ fn equip(wanted: &Wanted, host: &mut Host, configuration: &Configuration, uses_i
             "no containers, since workload.users would not limit them. To allow them, set workload.engine".to_owned(),
         );
     } else if host.has_workloads {
-        let docker = docker::plan(facts, wanted.installs_docker);
+        let docker = docker::plan(facts, desired.installs_docker);
         let engine = configuration.get("workload.engine");
         host.has_compose = docker.has_compose || configuration.get("workload.compose").is_some();
         host.has_engine = docker.has_engine || engine.is_some();
@@ -398,13 +393,13 @@ fn equip(wanted: &Wanted, host: &mut Host, configuration: &Configuration, uses_i
     }
     // Control nodes back up the cluster's state.
     if host.has_workloads || host.role == Role::Control {
-        match restic::plan(facts, wanted.installs_restic) {
+        match restic::plan(facts, desired.installs_restic) {
             Restic::Present => {}
             Restic::Install => steps.push(Step::Restic),
             Restic::Lacking(note) => host.notes.push(note),
         }
     }
-    if let Some(key) = &wanted.release_key {
+    if let Some(key) = &desired.release_key {
         match configuration.get("update.keys").filter(|keys| !keys.is_empty()) {
             Some(keys) if keys.contains(key) => {}
             Some(keys) => edits.set("update.keys", format!("{keys}, {key}")),
@@ -429,7 +424,7 @@ fn equip(wanted: &Wanted, host: &mut Host, configuration: &Configuration, uses_i
 
 /// Both ports or none: an authority needs port 80 to issue a certificate for 443.
 fn ingress(host: &mut Host, edits: &mut Edits, is_running: bool) {
-    let facts = &host.seen.facts;
+    let facts = &host.inspected.facts;
     let ports = [("http.listen", 80), ("http.listen_tls", 443)];
     let present = ports.map(|(key, _)| edits.configuration.get(key).and_then(|listen| Some(split(&listen)?.1)));
     let busy = |(_, port): &(&str, u16)| Some(format!("{} listens on port {port}", facts.holder("tcp", *port)?));

@@ -11,9 +11,9 @@ use serde_json::json;
 
 use super::{
     firewall,
+    inputs::{split, with_port},
     plan::{Host, Plan, Step},
     shell,
-    wanted::{split, with_port},
 };
 use crate::cli::service::probe::{LISTENING, Probe, REACHED, Reached};
 
@@ -42,7 +42,7 @@ pub(super) fn are_checked(plan: &Plan) -> bool {
 
 fn probers(plan: &Plan) -> impl Iterator<Item = &Host> {
     // A program of an earlier release cannot probe.
-    plan.hosts.iter().filter(|host| host.steps.contains(&Step::Program) || host.seen.facts.has("inspection"))
+    plan.hosts.iter().filter(|host| host.steps.contains(&Step::Program) || host.inspected.facts.has("inspection"))
 }
 
 fn ports(plan: &Plan) -> Vec<Port<'_>> {
@@ -60,7 +60,8 @@ fn ports(plan: &Plan) -> Vec<Port<'_>> {
                 from: others().collect(),
             });
         }
-        let reached_at = host.address.as_deref().and_then(split).map_or(host.seen.dialled.as_str(), |(name, _)| name);
+        let reached_at =
+            host.address.as_deref().and_then(split).map_or(host.inspected.dialled.as_str(), |(name, _)| name);
         for port in opens.filter(|_| !host.target().is_this_host() || host.address.is_some()) {
             let probe = Probe { address: with_port(reached_at, *port), with_udp: false };
             ports.push(Port { node, host: Some(host), probe, from: others().take(1).collect() });
@@ -156,11 +157,11 @@ fn judge(ports: &[Port], answers: &[(usize, &str, Reached)]) -> Result<Vec<Strin
         let (name, port) = split(&probe.address).unwrap_or_default();
         let open = |protocols: &[&str]| {
             let closed: Vec<(u16, &str)> = protocols.iter().map(|protocol| (port, *protocol)).collect();
-            firewall::advice(node, host.map(|host| &host.seen.facts), &closed)
+            firewall::advice(node, host.map(|host| &host.inspected.facts), &closed)
         };
         let new = host.filter(|host| host.is_new());
         let other_address = new.map(|host| {
-            let own = host.seen.facts.addresses().map(|address| address.to_string()).find(|own| own != name);
+            let own = host.inspected.facts.addresses().map(|address| address.to_string()).find(|own| own != name);
             format!("--advertise {}={}", host.target().host(), own.as_deref().unwrap_or("ADDRESS"))
         });
         if !probe.with_udp {

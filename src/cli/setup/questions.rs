@@ -6,9 +6,9 @@ use postroad_cluster::printable::some;
 use postroad_host::output::errors::Failure;
 
 use super::{
+    inputs::{self, DesiredCluster, InspectedHost, Roster},
     plan::{self, Plan, Step},
     shell::say,
-    wanted::{self, Roster, Seen, Wanted},
 };
 
 fn answer(question: &str) -> Result<String, Failure> {
@@ -30,16 +30,16 @@ fn is_yes(text: &str) -> Result<bool, Failure> {
 /// Asks until an answer gives a plan.
 fn settle(
     question: &str,
-    wanted: &mut Wanted,
-    replan: &dyn Fn(&Wanted) -> Result<Plan, Failure>,
-    take: impl Fn(&str, &mut Wanted) -> Result<(), Failure>,
+    desired: &mut DesiredCluster,
+    replan: &dyn Fn(&DesiredCluster) -> Result<Plan, Failure>,
+    take: impl Fn(&str, &mut DesiredCluster) -> Result<(), Failure>,
 ) -> Result<(), Failure> {
     loop {
         let text = answer(question)?;
-        let mut tried = wanted.clone();
+        let mut tried = desired.clone();
         match take(&text, &mut tried).and_then(|()| replan(&tried)) {
             Ok(_) => {
-                *wanted = tried;
+                *desired = tried;
                 return Ok(());
             }
             Err(failure) => {
@@ -50,15 +50,19 @@ fn settle(
 }
 
 /// Asks for what no flag has said and no host has already.
-pub(super) fn ask(wanted: &mut Wanted, seen: &[Seen], roster: Option<&Roster>) -> Result<(), Failure> {
-    let replan = |wanted: &Wanted| plan::plan(wanted, seen, roster);
-    let first = replan(wanted)?;
+pub(super) fn ask(
+    desired: &mut DesiredCluster,
+    inspected: &[InspectedHost],
+    roster: Option<&Roster>,
+) -> Result<(), Failure> {
+    let replan = |desired: &DesiredCluster| plan::plan(desired, inspected, roster);
+    let first = replan(desired)?;
     let names = |is_meant: &dyn Fn(&Step) -> bool| -> Vec<&str> {
         first.hosts.iter().filter(|host| host.steps.iter().any(is_meant)).map(|host| host.name.as_str()).collect()
     };
     let unplaced =
         names(&|step| matches!(step, Step::Configure(edits) if edits.iter().any(|edit| edit.key == "domain.power")));
-    if wanted.sites.is_empty() && !unplaced.is_empty() && first.hosts.len() + first.enrolled().count() > 1 {
+    if desired.sites.is_empty() && !unplaced.is_empty() && first.hosts.len() + first.enrolled().count() > 1 {
         say("\nHosts of one site share power or an uplink, so they may fail together.");
         let mut sites: Vec<&str> = first.enrolled().filter_map(|node| Some(node.site.as_ref()?.as_str())).collect();
         sites.sort_unstable();
@@ -68,9 +72,9 @@ pub(super) fn ask(wanted: &mut Wanted, seen: &[Seen], roster: Option<&Roster>) -
             say(&format!("The cluster has the sites {}.", some(sites)));
         }
         say(&format!("Name the shared sites of {}, as in {example}, with spaces between them.", some(&unplaced)));
-        settle("Shared sites [none]:", wanted, &replan, |text, wanted| {
+        settle("Shared sites [none]:", desired, &replan, |text, desired| {
             for word in text.replace(", ", ",").split_whitespace().filter(|word| *word != "none") {
-                wanted.sites.extend(wanted::site(word).map_err(Failure::usage)?.0);
+                desired.sites.extend(inputs::site(word).map_err(Failure::usage)?.0);
             }
             Ok(())
         })?;
@@ -78,16 +82,16 @@ pub(super) fn ask(wanted: &mut Wanted, seen: &[Seen], roster: Option<&Roster>) -
     let lacking = names(&|step| matches!(step, Step::Docker(_)));
     if !lacking.is_empty() {
         let question = format!("\nSet up Docker and Compose from the distribution on {}? [yes]:", some(lacking));
-        settle(&question, wanted, &replan, |text, wanted| {
-            wanted.installs_docker = is_yes(text)?;
+        settle(&question, desired, &replan, |text, desired| {
+            desired.installs_docker = is_yes(text)?;
             Ok(())
         })?;
     }
     let lacking = names(&|step| *step == Step::Restic);
     if !lacking.is_empty() {
         let question = format!("\nInstall restic, which backups need, on {}? [yes]:", some(lacking));
-        settle(&question, wanted, &replan, |text, wanted| {
-            wanted.installs_restic = is_yes(text)?;
+        settle(&question, desired, &replan, |text, desired| {
+            desired.installs_restic = is_yes(text)?;
             Ok(())
         })?;
     }

@@ -11,15 +11,15 @@ use postroad_host::output::{errors::Failure, shell::quoted_path};
 use postroad_trust::Authority;
 
 use super::{
+    inputs::InspectedHost,
     plan::{Plan, Step},
-    wanted::Seen,
 };
 use crate::cli::{
     contexts::saved::{self, Saved},
     init::remote,
 };
 
-pub(super) struct Records {
+pub(super) struct LocalFiles {
     pub(super) authority: PathBuf,
     /// Where the authority of a cluster that is gone is moved to. Its nodes must not be trusted by the new one.
     aside: Option<PathBuf>,
@@ -30,7 +30,7 @@ pub(super) struct Records {
     pub(super) after: Option<Saved>,
 }
 
-impl Records {
+impl LocalFiles {
     /// `name` is that of the context to write, and `before` what it holds now.
     pub(super) fn plan(
         cluster: &Name,
@@ -38,7 +38,7 @@ impl Records {
         before: Option<Saved>,
         given: Option<&Path>,
         plan: &Plan,
-        seen: &[Seen],
+        inspected: &[InspectedHost],
     ) -> Result<Self, Failure> {
         let founds = plan.roster.is_none();
         let needs_authority = founds || plan.has(|step| matches!(step, Step::Vote | Step::Restore));
@@ -56,7 +56,9 @@ impl Records {
         let mut hosts = before.as_ref().map(|before| before.hosts.clone()).unwrap_or_default();
         if founds {
             let is_empty = |host: &saved::Host| {
-                seen.iter().any(|seen| seen.target == host.target && seen.facts.membership() == Ok(None))
+                inspected
+                    .iter()
+                    .any(|inspected| inspected.target == host.target && inspected.facts.membership() == Ok(None))
             };
             if let Some(lost) = hosts.iter().find(|host| !is_empty(host)) {
                 let message =

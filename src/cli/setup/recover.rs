@@ -6,8 +6,8 @@
 
 mod backup;
 mod clash;
-mod inheritance;
 mod plan;
+mod shared_settings;
 mod workloads;
 
 use std::{path::PathBuf, thread, time::Instant};
@@ -28,19 +28,19 @@ use postroad_host::output::{errors::Failure, result::Output};
 use serde_json::json;
 
 use self::{
-    backup::Source,
-    inheritance::Inheritance,
-    plan::{Fleet, Loss, Off, Way, list},
-    workloads::{Fate, Round},
+    backup::BackupSource,
+    plan::{ClusterView, LostNode, RecoveryPlan, Strategy, list},
+    shared_settings::SharedSettings,
+    workloads::{Outcome, Round},
 };
 use super::{
     Hosts, host_program,
+    inputs::{self, DesiredCluster, InspectedHost, Site, highest},
     plan::{Plan, Step},
-    records::Records,
+    records::LocalFiles,
     shell::{self, AGAIN, each, say},
     show,
-    steps::{self, Work, patiently},
-    wanted::{self, Seen, Site, Wanted, highest},
+    steps::{self, PlanExecutor, patiently},
 };
 use crate::cli::{Context, confirm_by, contexts::saved::Saved};
 
@@ -57,15 +57,15 @@ pub struct Command {
     #[arg(value_name = "CLUSTER")]
     cluster: Name,
     /// A node whose host is off for good, with the server that takes its place if there is one; repeat for each
-    #[arg(long, value_name = "NODE[=TARGET]", required = true, value_parser = plan::off)]
-    off: Vec<Off>,
+    #[arg(long, value_name = "NODE[=TARGET]", required = true, value_parser = plan::parse_lost_node)]
+    off: Vec<LostNode>,
     #[command(flatten)]
-    source: Source,
+    source: BackupSource,
     /// New hosts that share power or an uplink; repeat for each site [default: the sites of the lost hosts]
-    #[arg(long = "site", value_name = "NAME=HOST,HOST", value_parser = wanted::site)]
+    #[arg(long = "site", value_name = "NAME=HOST,HOST", value_parser = inputs::site)]
     sites: Vec<Site>,
     /// Where other nodes reach a new control node [default: the address that ssh dials, port 9443]
-    #[arg(long = "advertise", value_name = "HOST=ADDRESS", value_parser = wanted::address)]
+    #[arg(long = "advertise", value_name = "HOST=ADDRESS", value_parser = inputs::address)]
     addresses: Vec<(String, String)>,
     /// Install this Debian package, tarball or program, or choose from a directory; repeat for each processor
     /// [default: this program]
@@ -95,74 +95,77 @@ impl Command {
         plan::check_distinct(&self.off)?;
         let saved = Saved::read(cluster)?;
         let hosts = self.new_hosts();
-        let (mut wanted, bytes) = hosts.wanted(cluster.clone())?;
-        let seen = self.look(&hosts, &wanted, saved.as_ref())?;
-        let mut controls = running_controls(cluster, &seen);
-        let (fleet, backup) = if let Some(fleet) = ask(&controls)? {
-            (fleet, None)
+        let (mut desired, bytes) = hosts.desired(cluster.clone())?;
+        let inspected = self.look(&hosts, &desired, saved.as_ref())?;
+        let mut controls = running_controls(cluster, &inspected);
+        let (view, backup) = if let Some(view) = query(&controls)? {
+            (view, None)
         } else {
-            let backup = self.source.open(cluster, self.authority.as_deref(), &seen, self.yes)?;
-            (Fleet::of_backup(&backup), Some(backup))
+            let backup = self.source.open(cluster, self.authority.as_deref(), &inspected, self.yes)?;
+            (ClusterView::from_backup(&backup), Some(backup))
         };
         let context_names: Vec<&Name> = saved.iter().flat_map(|saved| &saved.hosts).map(|host| &host.node).collect();
-        let loss = Loss::find(cluster, &self.off, &fleet, &seen, &context_names)?;
-        let plan = loss.plan_hosts(&mut wanted, &fleet, &seen)?;
-        let inheritance = Inheritance::find(&plan);
+        let recovery = RecoveryPlan::find(cluster, &self.off, &view, &inspected, &context_names)?;
+        let plan = recovery.plan_hosts(&mut desired, &view, &inspected)?;
+        let shared_settings = SharedSettings::find(&plan);
         let mut records =
-            Records::plan(cluster, Some(cluster.clone()), saved, self.authority.as_deref(), &plan, &seen)?;
+            LocalFiles::plan(cluster, Some(cluster.clone()), saved, self.authority.as_deref(), &plan, &inspected)?;
         if let Some(after) = &mut records.after {
-            after.hosts.retain(|host| !loss.vacant.contains(&host.node));
+            after.hosts.retain(|host| !recovery.vacant.contains(&host.node));
         }
 
         let mut lines = vec![String::new(), context.style.heading(format!("The recovery of {cluster}"))];
-        for sentence in loss.describe(&fleet).into_iter().chain(inheritance.describe()) {
+        for sentence in recovery.describe(&view).into_iter().chain(shared_settings.describe()) {
             lines.extend(wrap("  - ", &sentence));
         }
         if plan.named().next().is_some() {
-            lines.extend([String::new(), show::plan(&wanted, &plan, &records.describe(), context.style)]);
+            lines.extend([String::new(), show::plan(&desired, &plan, &records.describe(), context.style)]);
         }
         say(&lines.join("\n"));
-        confirm_by(cluster.as_str(), self.yes, &loss.question())?;
+        confirm_by(cluster.as_str(), self.yes, &recovery.question())?;
         let authority = records.open(cluster, &plan, self.passphrase_file.as_deref())?;
 
-        if let Way::Restore { target } = &loss.way {
+        if let Strategy::Restore { target } = &recovery.strategy {
             controls = vec![target.clone()];
         }
-        if let Way::Alone { target, lost } = &loss.way {
-            go_on_alone(&seen, target, lost)?;
+        if let Strategy::SoleSurvivor { target, lost } = &recovery.strategy {
+            make_sole_control_node(&inspected, target, lost)?;
             controls = vec![target.clone()];
         }
         let client = Client::over_ssh(controls);
-        let work = Work {
+        let work = PlanExecutor {
             plan: &plan,
-            program: &wanted.program,
+            program: &desired.program,
             bytes: &bytes,
             authority: authority.as_ref(),
             client: &client,
         };
         if backup.is_none() {
-            declare_off(&client, &loss)?;
+            declare_off(&client, &recovery)?;
             records.save()?;
-            workloads::bring_back(&client, &loss, Round::BeforeHosts)?;
+            workloads::bring_back(&client, &recovery, Round::BeforeHosts)?;
         }
         let mut warnings = work.prepare()?;
         if let Some(backup) = &backup {
-            backup::restore(&plan, backup, authority.as_ref(), &loss)?;
+            backup::restore(&plan, backup, authority.as_ref(), &recovery)?;
             records.save()?;
         }
-        warnings.extend(inheritance.hand_over());
+        warnings.extend(shared_settings.apply());
         work.complete()?;
         warnings.extend(finish_restore(&client, &plan));
-        let fates = workloads::bring_back(&client, &loss, Round::Last)?;
-        Ok(self.report(context, &wanted, &plan, &loss, &fates).warn(warnings).warn(shell::password_notes(&seen)))
+        let outcomes = workloads::bring_back(&client, &recovery, Round::Last)?;
+        Ok(self
+            .report(context, &desired, &plan, &recovery, &outcomes)
+            .warn(warnings)
+            .warn(shell::password_notes(&inspected)))
     }
 
     fn new_hosts(&self) -> Hosts {
         let mut names = Vec::new();
         let mut targets = Vec::new();
-        for off in &self.off {
-            if let Some(target) = &off.target {
-                names.push((target.to_string(), off.node.clone()));
+        for lost_node in &self.off {
+            if let Some(target) = &lost_node.target {
+                names.push((target.to_string(), lost_node.node.clone()));
                 targets.push(target.clone());
             }
         }
@@ -181,20 +184,26 @@ impl Command {
         }
     }
 
-    /// Looks at the new hosts and the survivors, and meanwhile waits in vain for the hosts that are said to be off.
-    fn look(&self, hosts: &Hosts, wanted: &Wanted, saved: Option<&Saved>) -> Result<Vec<Seen>, Failure> {
+    /// Inspects the new and surviving hosts. In parallel, confirms that the hosts declared off do not respond.
+    fn look(
+        &self,
+        hosts: &Hosts,
+        desired: &DesiredCluster,
+        saved: Option<&Saved>,
+    ) -> Result<Vec<InspectedHost>, Failure> {
         // A reinstalled server has its old target, and is judged by what it holds.
         let known = saved.iter().flat_map(|saved| &saved.hosts).filter(|host| !hosts.targets.contains(&host.target));
-        let (lost, others): (Vec<_>, Vec<_>) = known.partition(|host| self.off.iter().any(|off| off.node == host.node));
+        let (lost, others): (Vec<_>, Vec<_>) =
+            known.partition(|host| self.off.iter().any(|lost_node| lost_node.node == host.node));
         let survivors: Vec<Target> = others.iter().map(|host| host.target.clone()).collect();
-        let (answers, seen) = thread::scope(|scope| {
+        let (answers, inspected) = thread::scope(|scope| {
             let asking = scope.spawn(|| each(&lost, |host| host.target.answers()));
-            let seen = if hosts.targets.is_empty() {
-                Ok(host_program::look(&survivors, &wanted.program))
+            let inspected = if hosts.targets.is_empty() {
+                Ok(host_program::look(&survivors, &desired.program))
             } else {
-                hosts.look(wanted, survivors)
+                hosts.look(desired, survivors)
             };
-            (asking.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)), seen)
+            (asking.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)), inspected)
         });
         for (host, answers) in lost.iter().zip(answers) {
             if answers? {
@@ -208,45 +217,52 @@ impl Command {
                 return Err(plan::refused(format!("{target} answers over ssh, so {node} is not off"), hint));
             }
         }
-        seen
+        inspected
     }
 
-    fn report(&self, context: &Context, wanted: &Wanted, plan: &Plan, loss: &Loss, fates: &[Fate]) -> Output {
+    fn report(
+        &self,
+        context: &Context,
+        desired: &DesiredCluster,
+        plan: &Plan,
+        recovery: &RecoveryPlan,
+        outcomes: &[Outcome],
+    ) -> Output {
         let cluster = &self.cluster;
-        let is_whole = fates.iter().all(|fate| fate.obstacle.is_none());
-        let outcome = if is_whole { "is recovered" } else { "is recovered, but not all of its workloads run" };
-        let mut parts = vec![format!("{cluster} {outcome}")];
+        let is_complete = outcomes.iter().all(|outcome| outcome.obstacle.is_none());
+        let summary = if is_complete { "is recovered" } else { "is recovered, but not all of its workloads run" };
+        let mut parts = vec![format!("{cluster} {summary}")];
         let mut warnings = show::notes(plan);
         if plan.named().next().is_some() {
             parts.push(show::table(plan, context.style));
             warnings.push("if you set DNS records by hand, let them lead to the new hosts: postroad health".to_owned());
         }
-        if !fates.is_empty() {
-            parts.push(fates.iter().map(Fate::describe).collect::<Vec<_>>().join("\n"));
+        if !outcomes.is_empty() {
+            parts.push(outcomes.iter().map(Outcome::describe).collect::<Vec<_>>().join("\n"));
         }
-        if let Some(first) = loss.vacant.first() {
+        if let Some(first) = recovery.vacant.first() {
             warnings.push(format!(
                 "these nodes have no host: {}. Take them out of your DNS records. To give one a host: postroad recover \
                  {cluster} --off {first}=TARGET; to give it up: postroad node remove {first} --force",
-                list(&loss.vacant)
+                list(&recovery.vacant)
             ));
         }
         let data = json!({
             "cluster": cluster,
-            "nodes": show::nodes(wanted, plan),
-            "without_host": loss.vacant,
-            "workloads": fates,
+            "nodes": show::nodes(desired, plan),
+            "without_host": recovery.vacant,
+            "workloads": outcomes,
         });
-        let exit = if is_whole { None } else { Some(Kind::TimedOut) };
+        let exit = if is_complete { None } else { Some(Kind::TimedOut) };
         Output { exit, ..Output::new(data, parts.join("\n\n")) }.warn(warnings)
     }
 }
 
 /// The hosts whose control nodes run. Survivors come first, because a new node may not have the log yet.
-fn running_controls(cluster: &Name, seen: &[Seen]) -> Vec<Target> {
+fn running_controls(cluster: &Name, inspected: &[InspectedHost]) -> Vec<Target> {
     let mut controls = Vec::new();
     for is_named in [false, true] {
-        for host in seen.iter().filter(|host| host.is_named == is_named) {
+        for host in inspected.iter().filter(|host| host.is_named == is_named) {
             let member = host.member_of(cluster);
             if member.is_some_and(|member| member.is_running && highest(&member.roles) == Role::Control) {
                 controls.push(host.target.clone());
@@ -257,43 +273,43 @@ fn running_controls(cluster: &Name, seen: &[Seen]) -> Vec<Target> {
 }
 
 /// What the control nodes know. There is nothing if none of them runs, or none has ever had a vote.
-fn ask(controls: &[Target]) -> Result<Option<Fleet>, Failure> {
+fn query(controls: &[Target]) -> Result<Option<ClusterView>, Failure> {
     if controls.is_empty() {
         return Ok(None);
     }
-    match Fleet::ask(&Client::over_ssh(controls.to_vec())) {
+    match ClusterView::query(&Client::over_ssh(controls.to_vec())) {
         Err(failure) if failure.code == code::NOT_CERTIFIED.as_str() => Ok(None),
         asked => asked.map(Some),
     }
 }
 
-fn go_on_alone(seen: &[Seen], target: &Target, lost: &[String]) -> Result<(), Failure> {
+fn make_sole_control_node(inspected: &[InspectedHost], target: &Target, lost: &[String]) -> Result<(), Failure> {
     say(&format!("{target}: making it the only control node"));
-    let program = seen.iter().find(|host| host.target == *target).map(|host| host.facts.text("program"));
+    let program = inspected.iter().find(|host| host.target == *target).map(|host| host.facts.text("program"));
     let mut step = vec!["alone", program.as_deref().unwrap_or_default()];
     step.extend(lost.iter().flat_map(|name| ["--lost", name.as_str()]));
     shell::run(target, "make it the only control node", &step, &[]).map(drop)
 }
 
-fn declare_off(client: &Client, loss: &Loss) -> Result<(), Failure> {
-    if loss.declared.is_empty() {
+fn declare_off(client: &Client, recovery: &RecoveryPlan) -> Result<(), Failure> {
+    if recovery.declared.is_empty() {
         return Ok(());
     }
-    say(&format!("declaring off: {}", list(&loss.declared)));
+    say(&format!("declaring off: {}", list(&recovery.declared)));
     let began = Instant::now();
     patiently(|| {
         // `control recover` has removed each control node on which nothing depended.
         let roster = steps::roster(client)?;
-        let members = loss.declared.iter().filter(|name| roster.node(name).is_some());
-        let wanted = NodesOff { nodes: members.map(Name::to_string).collect() };
-        if wanted.nodes.is_empty() {
+        let members = recovery.declared.iter().filter(|name| roster.node(name).is_some());
+        let request = NodesOff { nodes: members.map(Name::to_string).collect() };
+        if request.nodes.is_empty() {
             return Ok(Ok(()));
         }
         // The leader goes on hearing a host that has just died until its last report is stale.
         let is_final = |failure: &Failure| {
             failure.code == code::RECOVERY_REFUSED.as_str() && began.elapsed() > REPORT_STALE + REPORT_INTERVAL
         };
-        match client.send(endpoint::NODES_OFF.with(&wanted)) {
+        match client.send(endpoint::NODES_OFF.with(&request)) {
             Err(failure) if is_final(&failure) => Ok(Err(failure)),
             sent => sent.map(|_| Ok(())),
         }
@@ -315,10 +331,10 @@ fn finish_restore(client: &Client, plan: &Plan) -> Option<String> {
     }
     let restored = plan.hosts.iter().find(|host| host.steps.contains(&Step::Restore));
     if let Some(address) = restored.and_then(|host| host.address.clone()) {
-        let wanted = ConnectControl { address };
+        let request = ConnectControl { address };
         for host in plan.hosts.iter().filter(|host| report.not_connected.contains(&host.name.to_string())) {
             if let Err(failure) =
-                Client::over_ssh(vec![host.target().clone()]).send(endpoint::CONTROL_CONNECT.with(&wanted))
+                Client::over_ssh(vec![host.target().clone()]).send(endpoint::CONTROL_CONNECT.with(&request))
             {
                 say(&format!("{}: {}", host.name, failure.message));
             }

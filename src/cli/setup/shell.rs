@@ -11,7 +11,7 @@ use postroad_client::ssh::{Target, last_words, sudo};
 use postroad_cluster::printable::{plain_line, plain_text, some};
 use postroad_host::output::errors::Failure;
 
-use super::{facts::Facts, program::Program, wanted::Seen};
+use super::{facts::Facts, inputs::InspectedHost, program::Program};
 
 /// How many hosts are worked on at a time. A jump host's sshd drops logins beyond ten at once.
 const AT_ONCE: usize = 8;
@@ -48,7 +48,7 @@ pub(super) fn log_in(target: &Target) -> Result<(), Failure> {
     finish(target, spawn(target, target.command(&["true"])?)?, &[]).map(drop)
 }
 
-pub(super) fn look(target: &Target, program: &Program, is_named: bool) -> Result<Seen, Failure> {
+pub(super) fn look(target: &Target, program: &Program, is_named: bool) -> Result<InspectedHost, Failure> {
     let mut words = vec!["sh", "-c", include_str!("look.sh"), "sh"];
     words.extend(program.all().filter_map(|program| program.loader.as_deref()));
     let needs_root = |message: String| {
@@ -69,13 +69,13 @@ pub(super) fn look(target: &Target, program: &Program, is_named: bool) -> Result
     if !facts.has("end") {
         return Err(failed(target, "look at the host", &output.stderr));
     }
-    Ok(Seen { target: target.clone(), dialled: target.host_name()?, is_named, facts })
+    Ok(InspectedHost { target: target.clone(), dialled: target.host_name()?, is_named, facts })
 }
 
 /// What the operator should know of the hosts on which sudo has wanted a password.
-pub(super) fn password_notes(seen: &[Seen]) -> Vec<String> {
+pub(super) fn password_notes(inspected: &[InspectedHost]) -> Vec<String> {
     let mut hosts_by_advice: BTreeMap<String, Vec<&str>> = BTreeMap::new();
-    for host in seen {
+    for host in inspected {
         if host.is_named && sudo::launch(&host.target, &[]).has_password() {
             hosts_by_advice.entry(sudo::advice(&host.target)).or_default().push(host.target.host());
         }

@@ -8,9 +8,9 @@ use serde_json::{Value, json};
 use super::{
     configuration::{self, Edit},
     firewall, fitness,
+    inputs::DesiredCluster,
     plan::{Host, Plan, Step},
     ports,
-    wanted::Wanted,
 };
 
 /// The width to which the keys of a configuration are filled.
@@ -42,12 +42,12 @@ pub(super) fn table(plan: &Plan, style: Style) -> String {
     table.render_whole(style).trim_end().to_owned()
 }
 
-fn describe(wanted: &Wanted, host: &Host, step: &Step) -> String {
-    let facts = &host.seen.facts;
+fn describe(desired: &DesiredCluster, host: &Host, step: &Step) -> String {
+    let facts = &host.inspected.facts;
     let user = if host.has_workloads { ", as root" } else { "" };
     let unit = if facts.has("unit") { "replace" } else { "write" };
     let units = format!("{unit} Postroad's units in /etc/systemd/system");
-    let program = fitness::choose_program(&host.seen, &wanted.program).unwrap_or(&wanted.program);
+    let program = fitness::choose_program(&host.inspected, &desired.program).unwrap_or(&desired.program);
     match step {
         Step::Program if program.is_debian_package => format!("install {} with apt", program.title),
         Step::Program => {
@@ -67,10 +67,10 @@ fn describe(wanted: &Wanted, host: &Host, step: &Step) -> String {
             }
             lines.join("\n")
         }
-        Step::Found => format!("create the cluster {} in /var/lib/postroad", wanted.cluster),
-        Step::Join { .. } => format!("join {}, with its data in /var/lib/postroad", wanted.cluster),
+        Step::Found => format!("create the cluster {} in /var/lib/postroad", desired.cluster),
+        Step::Join { .. } => format!("join {}, with its data in /var/lib/postroad", desired.cluster),
         Step::TakePlace => "take the lost host's place, with its name, role, links and workloads".to_owned(),
-        Step::Restore => format!("restore {} in /var/lib/postroad, in the lost host's place", wanted.cluster),
+        Step::Restore => format!("restore {} in /var/lib/postroad, in the lost host's place", desired.cluster),
         Step::Start => format!("{units}, and start the node{user}, now and at boot"),
         Step::Restart => format!("{units}, and restart the node{user}: its connections are reset"),
         Step::Reload => "reload the node: its connections stay open".to_owned(),
@@ -79,8 +79,8 @@ fn describe(wanted: &Wanted, host: &Host, step: &Step) -> String {
 }
 
 /// `here` is what happens on the operator's machine.
-pub(super) fn plan(wanted: &Wanted, plan: &Plan, here: &[String], style: Style) -> String {
-    let mut parts = vec![style.heading(format!("The plan for {}", wanted.cluster)), table(plan, style)];
+pub(super) fn plan(desired: &DesiredCluster, plan: &Plan, here: &[String], style: Style) -> String {
+    let mut parts = vec![style.heading(format!("The plan for {}", desired.cluster)), table(plan, style)];
     let mut list = |title: String, items: &[String]| {
         if !items.is_empty() {
             let lines = items
@@ -99,7 +99,7 @@ pub(super) fn plan(wanted: &Wanted, plan: &Plan, here: &[String], style: Style) 
             }
             step => vec![step.clone()],
         };
-        host.steps.iter().flat_map(parts).map(|step| describe(wanted, host, &step)).collect::<Vec<_>>()
+        host.steps.iter().flat_map(parts).map(|step| describe(desired, host, &step)).collect::<Vec<_>>()
     };
     let named: Vec<Vec<String>> = plan.named().map(items).collect();
     let mut common = named.first().filter(|_| named.len() > 1).cloned().unwrap_or_default();
@@ -107,7 +107,7 @@ pub(super) fn plan(wanted: &Wanted, plan: &Plan, here: &[String], style: Style) 
     list(format!("On {}:", some(plan.named().map(|host| host.name.as_str()))), &common);
     for host in &plan.hosts {
         let mut own = items(host);
-        own.retain(|item| !(host.seen.is_named && common.contains(item)));
+        own.retain(|item| !(host.inspected.is_named && common.contains(item)));
         list(format!("On {}:", host.name), &own);
     }
     list("On this machine:".to_owned(), here);
@@ -121,7 +121,7 @@ pub(super) fn plan(wanted: &Wanted, plan: &Plan, here: &[String], style: Style) 
         notes.push("Whoever administers the cluster can run any program as root on these hosts".to_owned());
     }
     let with = |fact: &str| {
-        let hosts = plan.named().filter(|host| host.is_new() && host.has_workloads && host.seen.facts.has(fact));
+        let hosts = plan.named().filter(|host| host.is_new() && host.has_workloads && host.inspected.facts.has(fact));
         Some(some(hosts.map(|host| host.name.as_str()))).filter(|names| !names.is_empty())
     };
     notes.extend(with("ufw").map(|hosts| {
@@ -147,7 +147,7 @@ pub(super) fn notes(plan: &Plan) -> Vec<String> {
                 notes.push(line);
             }
         }
-        let facts = &host.seen.facts;
+        let facts = &host.inspected.facts;
         let web: Vec<_> = host.opens.iter().skip(host.address.iter().len()).map(|port| (*port, "tcp")).collect();
         if firewall::is_present(facts) && host.is_new() && !ports::are_checked(plan) && !web.is_empty() {
             let name = host.name.as_str();
@@ -159,7 +159,7 @@ pub(super) fn notes(plan: &Plan) -> Vec<String> {
     notes
 }
 
-pub(super) fn nodes(wanted: &Wanted, plan: &Plan) -> Value {
+pub(super) fn nodes(desired: &DesiredCluster, plan: &Plan) -> Value {
     let node = |host: &Host| {
         json!({
             "name": host.name,
@@ -170,7 +170,7 @@ pub(super) fn nodes(wanted: &Wanted, plan: &Plan) -> Value {
             "workloads": host.has_workloads,
             "containers": host.has_engine,
             "ingress": host.has_ingress,
-            "steps": host.steps.iter().map(|step| describe(wanted, host, step)).collect::<Vec<_>>(),
+            "steps": host.steps.iter().map(|step| describe(desired, host, step)).collect::<Vec<_>>(),
         })
     };
     plan.named().map(node).collect()

@@ -18,12 +18,12 @@ use postroad_trust::Authority;
 use super::{
     configuration::{Configuration, Edit},
     fitness, host_program,
+    inputs::{EnrolledNode, Roster, highest},
     plan::{Host, Plan, Step},
     ports,
     program::Program,
     restic,
     shell::{self, AGAIN, each, say},
-    wanted::{Enrolled, Roster, highest},
 };
 use crate::cli::{control, init::remote};
 
@@ -40,7 +40,7 @@ pub(super) fn roster(client: &Client) -> Result<Roster, Failure> {
     let (status, _) = client.call(endpoint::STATUS_SHOW.request())?;
     let (list, _) = client.call(endpoint::NODE_LIST.request())?;
     let (control, _) = client.call(endpoint::CONTROL_LIST.request())?;
-    let enrolled = |node: types::Node| Enrolled {
+    let enrolled = |node: types::Node| EnrolledNode {
         is_promoted: control.voters().any(|member| member.id == node.id && member.certified),
         is_alive: node.alive == Some(true),
         role: highest(&node.roles),
@@ -55,7 +55,7 @@ pub(super) fn roster(client: &Client) -> Result<Roster, Failure> {
     })
 }
 
-pub(super) struct Work<'a> {
+pub(super) struct PlanExecutor<'a> {
     pub(super) plan: &'a Plan,
     pub(super) program: &'a Program,
     /// Those of all programs and packages.
@@ -66,7 +66,7 @@ pub(super) struct Work<'a> {
     pub(super) client: &'a Client,
 }
 
-impl Work<'_> {
+impl PlanExecutor<'_> {
     /// Everything up to a cluster that exists. Returns warnings.
     pub(super) fn prepare(&self) -> Result<Vec<String>, Failure> {
         self.on_all(|_, step| *step == Step::Program)?;
@@ -127,7 +127,7 @@ impl Work<'_> {
         match step {
             Step::Program => {
                 begin("installing the program");
-                host_program::install(target, fitness::choose_program(&host.seen, self.program)?, self.bytes)?;
+                host_program::install(target, fitness::choose_program(&host.inspected, self.program)?, self.bytes)?;
             }
             Step::Docker(packages) => {
                 begin(if packages.is_empty() { "starting Docker" } else { "installing Docker's packages" });
@@ -189,17 +189,17 @@ impl Work<'_> {
 
     fn create_token(&self, host: &Host, has_record: bool) -> Result<String, Failure> {
         let request = if has_record {
-            let wanted = ReEnrollToken { force: false, from: Some("any".to_owned()) };
-            endpoint::REENROLL_TOKEN.with(&host.name, &wanted)
+            let body = ReEnrollToken { force: false, from: Some("any".to_owned()) };
+            endpoint::REENROLL_TOKEN.with(&host.name, &body)
         } else {
-            let wanted = types::TokenCreate {
+            let body = types::TokenCreate {
                 role: host.role,
                 valid_seconds: TOKEN_LIFETIME.as_secs(),
                 name: Some(host.name.clone()),
                 advertise: None,
                 run: false,
             };
-            endpoint::TOKEN_CREATE.with(&wanted)
+            endpoint::TOKEN_CREATE.with(&body)
         };
         Ok(self.client.call(request)?.0.token)
     }
@@ -208,7 +208,7 @@ impl Work<'_> {
         let roster = roster(self.client)?;
         let (status, _) = self.client.call(endpoint::STATUS_SHOW.request())?;
         let (engines, _) = self.client.call(endpoint::ENGINE_LIST.request())?;
-        for host in self.plan.hosts.iter().filter(|host| host.seen.is_named || !host.steps.is_empty()) {
+        for host in self.plan.hosts.iter().filter(|host| host.inspected.is_named || !host.steps.is_empty()) {
             let name = host.name.as_str();
             let node = roster.node(&host.name);
             let relay = status.relays.list.iter().find(|relay| relay.name == name);

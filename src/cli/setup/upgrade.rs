@@ -90,12 +90,12 @@ impl Command {
         };
         let (programs, bytes) = Program::read_all(&self.package)?;
         let release = programs.version.as_deref().ok_or_else(|| unusable(&programs.title, "it names no release"))?;
-        let seen = host_program::look(&hosts.targets(), &programs);
-        host_program::check_connects(&seen)?;
+        let inspected = host_program::look(&hosts.targets(), &programs);
+        host_program::check_connects(&inspected)?;
         let (status, _) = context.call(endpoint::UPDATE_PAGE.request())?;
         // An update that is under way may just be replacing the leader.
         let roster = patiently(|| steps::roster(&hosts.client))?;
-        let members = Members::find(&roster, &seen, &self.skip, &programs, release)?;
+        let members = Members::find(&roster, &inspected, &self.skip, &programs, release)?;
         let update = choose_update(status.run.as_ref(), &members, release)?;
         let planned = replacements(&members, &[], &programs, release);
         let changes = update != Update::Nothing || planned.describe().is_some();

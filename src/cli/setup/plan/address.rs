@@ -9,28 +9,28 @@ use super::{CLUSTER_PORT, Host, Plan, given};
 use crate::cli::setup::{
     configuration::Configuration,
     fitness::unfit,
-    wanted::{Wanted, split, with_port},
+    inputs::{DesiredCluster, split, with_port},
 };
 
 /// The host's address. There is none if it keeps one that only its stopped node knows. `enrolled_at` is what a control
 /// node has said.
 pub(super) fn choose(
-    wanted: &Wanted,
+    desired: &DesiredCluster,
     host: &Host,
     configuration: &Configuration,
     enrolled_at: Option<&str>,
     plan: &Plan,
 ) -> Result<Option<String>, Failure> {
-    let seen = &host.seen;
-    let target = &seen.target;
-    let flag = given(&wanted.addresses, target, Some(&host.name)).cloned();
+    let inspected = &host.inspected;
+    let target = &inspected.target;
+    let flag = given(&desired.addresses, target, Some(&host.name)).cloned();
     let stated = flag.clone().or_else(|| configuration.get("relay.advertised"));
     // `restore` and `init` give the address to the cluster alone. One in the configuration would replace it.
     if !host.is_new() && enrolled_at.is_none() && stated.is_none() {
         return Ok(None);
     }
     // A host that has taken a lost one's place need not have its address, and keeps it only if it does.
-    let may_move = is_replacement(host, configuration) || wanted.replaces.contains(&host.name);
+    let may_move = is_replacement(host, configuration) || desired.replaces.contains(&host.name);
     let known = match enrolled_at {
         Some(address) if !may_move || (flag.is_none() && is_own(host, address)) => Some(address.to_owned()),
         _ => None,
@@ -39,23 +39,23 @@ pub(super) fn choose(
     let address = flag.or_else(|| known.clone()).or(stated).or_else(|| dialled(host));
     let Some(address) = address.and_then(|address| crate::cli::host_port(&with_port(&address, port)).ok()) else {
         let hint = format!("Add --advertise {}=ADDRESS", target.host());
-        return Err(unfit(seen, "has no known address for other nodes", &hint));
+        return Err(unfit(inspected, "has no known address for other nodes", &hint));
     };
     if let Some(known) = known.filter(|known| *known != address) {
         let why = format!("is known to the cluster at {known} already");
-        return Err(unfit(seen, &why, "Leave out --advertise: setup gives only new nodes their address"));
+        return Err(unfit(inspected, &why, "Leave out --advertise: setup gives only new nodes their address"));
     }
     if let Some(other) = plan.hosts.iter().find(|other| other.address.as_ref() == Some(&address)) {
         let why = format!("would have the address {address}, as {} does", other.target());
         let hint = format!("Add --advertise {}", quoted(format!("{target}=ADDRESS")));
-        return Err(unfit(seen, &why, &hint));
+        return Err(unfit(inspected, &why, &hint));
     }
     Ok(Some(address))
 }
 
 /// Whether the host has joined or was restored by hand, and has never had a service.
 pub(super) fn is_replacement(host: &Host, configuration: &Configuration) -> bool {
-    let facts = &host.seen.facts;
+    let facts = &host.inspected.facts;
     !host.is_new() && !facts.has("enabled") && !facts.has("active") && configuration.get("relay.advertised").is_none()
 }
 
@@ -73,15 +73,16 @@ pub(super) fn needs_ipv6(host: &Host, configuration: &Configuration) -> bool {
 fn is_own(host: &Host, address: &str) -> bool {
     let Some((name, _)) = split(address) else { return false };
     let Ok(ip) = name.trim_matches(['[', ']']).parse::<IpAddr>() else { return false };
-    host.seen.facts.addresses().any(|own| own == ip)
+    host.inspected.facts.addresses().any(|own| own == ip)
 }
 
 /// What ssh dials, or one of the host's own addresses if that is the loopback.
 fn dialled(host: &Host) -> Option<String> {
-    let seen = &host.seen;
-    let is_loopback = seen.dialled == "localhost" || seen.dialled.parse().is_ok_and(|ip: IpAddr| ip.is_loopback());
+    let inspected = &host.inspected;
+    let is_loopback =
+        inspected.dialled == "localhost" || inspected.dialled.parse().is_ok_and(|ip: IpAddr| ip.is_loopback());
     if is_loopback {
-        return seen.facts.addresses().min_by_key(IpAddr::is_ipv6).map(|address| address.to_string());
+        return inspected.facts.addresses().min_by_key(IpAddr::is_ipv6).map(|address| address.to_string());
     }
-    Some(seen.dialled.clone())
+    Some(inspected.dialled.clone())
 }

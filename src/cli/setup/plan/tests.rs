@@ -11,10 +11,10 @@ const EMPTY: &str = "system Linux;machine x86_64;glibc glibc 2.36;systemd;author
 
 const PROGRAM: &str = "program /usr/local/bin/postroad;digest 0123 -";
 
-pub(in super::super) fn wanted() -> Wanted {
+pub(in super::super) fn desired() -> DesiredCluster {
     let program =
         Program { digest: "0123".to_owned(), machine: Some("x86_64"), glibc: Some((2, 34)), ..Program::default() };
-    Wanted {
+    DesiredCluster {
         cluster: "harbour".parse().unwrap(),
         program,
         sites: Vec::new(),
@@ -28,10 +28,10 @@ pub(in super::super) fn wanted() -> Wanted {
 }
 
 /// An empty host with further facts, of which the last counts.
-pub(in super::super) fn host(name: &str, more: &str) -> Seen {
+pub(in super::super) fn host(name: &str, more: &str) -> InspectedHost {
     let facts =
         Facts::parse(&format!("Welcome!;hostname {name}.example.org;{EMPTY};{more}").replace(';', "\n@postroad "));
-    Seen { target: format!("root@{name}").parse().unwrap(), dialled: name.to_owned(), is_named: true, facts }
+    InspectedHost { target: format!("root@{name}").parse().unwrap(), dialled: name.to_owned(), is_named: true, facts }
 }
 
 pub(in super::super) fn configured(text: &str) -> String {
@@ -51,13 +51,13 @@ fn member(name: &str, id: u64, fingerprint: &str, is_running: bool) -> String {
 
 /// The configuration that setup writes on an empty host.
 fn written(name: &str) -> String {
-    let plan = plan(&wanted(), &[host(name, "")], None).unwrap();
+    let plan = plan(&desired(), &[host(name, "")], None).unwrap();
     let Step::Configure(edits) = &plan.hosts[0].steps[1] else { panic!("{plan:?}") };
     configured(&Configuration::parse(b"").unwrap().with(edits))
 }
 
 fn roster(nodes: &[(&str, bool)]) -> Roster {
-    let enrolled = |(name, is_promoted): &(&str, bool)| Enrolled {
+    let enrolled = |(name, is_promoted): &(&str, bool)| EnrolledNode {
         name: (*name).to_owned(),
         role: Role::Control,
         address: Some(format!("{name}:9443")),
@@ -87,14 +87,14 @@ fn summary(plan: &Plan) -> String {
 
 #[test]
 fn each_host_gets_the_program_for_its_processor() {
-    let mut wanted = wanted();
+    let mut desired = desired();
     let arm = Program { digest: "4567".to_owned(), machine: Some("aarch64"), ..Program::default() };
-    wanted.program.others.push(Program { is_debian_package: true, ..arm });
-    let mixed = plan(&wanted, &[host("a", "apt"), host("b", "apt;machine aarch64")], None).unwrap();
+    desired.program.others.push(Program { is_debian_package: true, ..arm });
+    let mixed = plan(&desired, &[host("a", "apt"), host("b", "apt;machine aarch64")], None).unwrap();
     let programs: Vec<&str> = mixed.hosts.iter().map(|host| host.program.as_str()).collect();
     assert_eq!(programs, ["/usr/local/bin/postroad", "/usr/bin/postroad"]);
     for (facts, says) in [("machine aarch64", "cannot install a Debian package"), ("machine riscv64", "is riscv64")] {
-        let refusal = plan(&wanted, &[host("a", facts)], None).unwrap_err();
+        let refusal = plan(&desired, &[host("a", facts)], None).unwrap_err();
         assert!(refusal.message.contains(says), "{refusal:?}");
     }
 }
@@ -102,8 +102,8 @@ fn each_host_gets_the_program_for_its_processor() {
 #[test]
 fn a_host_in_a_lost_ones_place_gets_its_own_address() {
     let joined = format!("{};{}", member("b", 4, "ff", false), configured(""));
-    let hosts = [host("other", &joined), Seen { is_named: false, ..host("a", &member("a", 1, "ff", true)) }];
-    let plan = plan(&wanted(), &hosts, Some(&roster(&[("a", true), ("b", false), ("c", true)]))).unwrap();
+    let hosts = [host("other", &joined), InspectedHost { is_named: false, ..host("a", &member("a", 1, "ff", true)) }];
+    let plan = plan(&desired(), &hosts, Some(&roster(&[("a", true), ("b", false), ("c", true)]))).unwrap();
     let is_address = |edit: &Edit| edit.key == "relay.advertised" && edit.value == "other:9443";
     assert!(plan.hosts[0].edits().iter().any(is_address), "{plan:?}");
 }
@@ -117,22 +117,22 @@ fn a_member_keeps_the_address_that_it_was_given_by_hand() {
     };
     // After a restore, no control node runs that could tell the address.
     let restored = [host("a", &by_hand("a", 4))];
-    let mut kept = plan(&wanted(), &restored, None).unwrap();
+    let mut kept = plan(&desired(), &restored, None).unwrap();
     assert_eq!(written(&kept), None);
     kept.learn_addresses(&roster(&[("a", true)]));
     assert_eq!(kept.hosts[0].address.as_deref(), Some("a:9443"));
-    let moved = Wanted { addresses: vec![("a".to_owned(), "10.0.0.8".to_owned())], ..wanted() };
+    let moved = DesiredCluster { addresses: vec![("a".to_owned(), "10.0.0.8".to_owned())], ..desired() };
     assert_eq!(written(&plan(&moved, &restored, None).unwrap()).as_deref(), Some("10.0.0.8:9443"));
 
     let mut running = roster(&[("a", true), ("b", false)]);
     running.nodes[1].address = Some("10.0.0.7:9443".to_owned());
-    let reenrolled = plan(&wanted(), &[host("b", &by_hand("b", 5))], Some(&running)).unwrap();
+    let reenrolled = plan(&desired(), &[host("b", &by_hand("b", 5))], Some(&running)).unwrap();
     assert_eq!(written(&reenrolled).as_deref(), Some("10.0.0.7:9443"));
 }
 
 #[test]
 fn one_machine_is_refused_as_two_nodes_and_its_clones_are_not() {
-    let renamed = Wanted { names: vec![("b".to_owned(), "other".parse().unwrap())], ..wanted() };
+    let renamed = DesiredCluster { names: vec![("b".to_owned(), "other".parse().unwrap())], ..desired() };
     let first = "boot 1;processes pid:[1]";
     for (second, is_refused) in [
         (first, true),
@@ -152,7 +152,7 @@ fn one_machine_is_refused_as_two_nodes_and_its_clones_are_not() {
 fn the_steps_are_those_that_the_hosts_lack() {
     let empty = |name| host(name, "");
     let running = |name, id| host(name, &member(name, id, "ff", true));
-    let peer = |name, id| Seen { is_named: false, ..running(name, id) };
+    let peer = |name, id| InspectedHost { is_named: false, ..running(name, id) };
     let three = [("a", true), ("b", true), ("c", true)];
     let new = "Program Configure Join Start";
     for (hosts, nodes, expected) in [
@@ -190,7 +190,7 @@ fn the_steps_are_those_that_the_hosts_lack() {
         (vec![empty("d"), peer("a", 1)], &three, format!("d node {new}; a control")),
     ] {
         let roster = (!nodes.is_empty()).then(|| roster(nodes));
-        assert_eq!(summary(&plan(&wanted(), &hosts, roster.as_ref()).unwrap()), expected);
+        assert_eq!(summary(&plan(&desired(), &hosts, roster.as_ref()).unwrap()), expected);
     }
 }
 
@@ -209,63 +209,63 @@ fn a_host_that_does_not_fit_is_refused_with_the_reason() {
         ("b", member("b", 2, "ff", false), "HOST_OF_OTHER_CLUSTER", "has removed it"),
         ("a", String::new(), "HOST_NAME_TAKEN", "has a node a already"),
     ] {
-        let failure = plan(&wanted(), &[host(name, &facts)], Some(&roster(&[("a", true)]))).unwrap_err();
+        let failure = plan(&desired(), &[host(name, &facts)], Some(&roster(&[("a", true)]))).unwrap_err();
         assert!(failure.code == code && failure.message.contains(words) && failure.hint.is_some(), "{failure:?}");
         let hint = failure.hint.unwrap();
         assert_eq!(hint.contains("mv /var/lib/postroad"), hint.contains("/var/lib/postroad/mounts"), "{hint}");
     }
     let twins = [host("a", ""), host("b", "hostname a")];
-    assert_eq!(plan(&wanted(), &twins, None).unwrap_err().code, "HOST_NAME_TAKEN");
-    let misspelled = Wanted { sites: vec![("z".to_owned(), "ams".parse().unwrap())], ..wanted() };
+    assert_eq!(plan(&desired(), &twins, None).unwrap_err().code, "HOST_NAME_TAKEN");
+    let misspelled = DesiredCluster { sites: vec![("z".to_owned(), "ams".parse().unwrap())], ..desired() };
     assert!(plan(&misspelled, &twins[..1], None).unwrap_err().message.contains("\"z\""));
 }
 
 #[test]
 fn only_a_flag_replaces_a_value_of_the_operator() {
     let own = configured("[domain]\npower = \"feed-a\"\n[workload]\nrun = \"off\"\n[http]\nlisten = \"0.0.0.0:8080\"");
-    let edits = |wanted: &Wanted, facts: &str| {
-        let plan = plan(wanted, &[host("a", facts)], None).unwrap();
+    let edits = |desired: &DesiredCluster, facts: &str| {
+        let plan = plan(desired, &[host("a", facts)], None).unwrap();
         let Step::Configure(edits) = &plan.hosts[0].steps[1] else { panic!("{plan:?}") };
         (edits.iter().map(Edit::to_string).collect::<Vec<_>>().join("; "), plan.hosts[0].notes.concat())
     };
     assert_eq!(
-        edits(&wanted(), &own).0,
+        edits(&desired(), &own).0,
         "node.name = a; domain.host = a; domain.network = a; relay.advertised = a:9443"
     );
-    let flags = Wanted {
+    let flags = DesiredCluster {
         sites: vec![("a".to_owned(), "ams".parse().unwrap())],
         addresses: vec![("root@a".to_owned(), "[2001:db8::1]:7000".to_owned())],
-        ..wanted()
+        ..desired()
     };
     let (set, _) = edits(&flags, &own);
     assert!(set.contains("domain.power = ams (was feed-a)") && set.contains("listen.relay = [::]:7000"), "{set}");
-    let (set, notes) = edits(&wanted(), "tcp 01BB;holder tcp 443 nginx");
+    let (set, notes) = edits(&desired(), "tcp 01BB;holder tcp 443 nginx");
     assert!(!set.contains("http.") && notes.contains("nginx listens on port 443"), "{set}, {notes}");
 }
 
 #[test]
 fn a_host_of_the_context_gets_no_vote_by_its_own_word() {
-    let peer = |name, id| Seen { is_named: false, ..host(name, &member(name, id, "ff", true)) };
+    let peer = |name, id| InspectedHost { is_named: false, ..host(name, &member(name, id, "ff", true)) };
     let hosts = [host("c", ""), peer("a", 1), peer("plain", 2), peer("removed", 3)];
     let mut roster = roster(&[("a", true), ("plain", false)]);
     roster.nodes[1].role = Role::Node;
-    let plan = plan(&wanted(), &hosts, Some(&roster)).unwrap();
+    let plan = plan(&desired(), &hosts, Some(&roster)).unwrap();
     assert_eq!(summary(&plan), "c control Program Configure Join Start; a control; plain node");
 }
 
 #[test]
 fn a_host_without_restic_gets_it_or_a_note() {
     let facts = format!(";hostname a;distribution debian;release 12;{}", EMPTY.replace(";restic restic 0.14.0", ""));
-    let hosts = [Seen { facts: Facts::parse(&facts.replace(';', "\n@postroad ")), ..host("a", "") }];
-    assert_eq!(summary(&plan(&wanted(), &hosts, None).unwrap()), "a control Program Restic Configure Found Start");
-    let declined = plan(&Wanted { installs_restic: false, ..wanted() }, &hosts, None).unwrap();
+    let hosts = [InspectedHost { facts: Facts::parse(&facts.replace(';', "\n@postroad ")), ..host("a", "") }];
+    assert_eq!(summary(&plan(&desired(), &hosts, None).unwrap()), "a control Program Restic Configure Found Start");
+    let declined = plan(&DesiredCluster { installs_restic: false, ..desired() }, &hosts, None).unwrap();
     assert_eq!(summary(&declined), "a control Program Configure Found Start");
     assert!(declined.hosts[0].notes.concat().contains("no backups"), "{declined:?}");
 }
 
 #[test]
 fn a_host_that_limits_users_gets_no_engine_unasked() {
-    let plan = plan(&wanted(), &[host("a", &configured("[workload]\nusers = \"nobody\""))], None).unwrap();
+    let plan = plan(&desired(), &[host("a", &configured("[workload]\nusers = \"nobody\""))], None).unwrap();
     let host = &plan.hosts[0];
     assert!(!host.has_engine && host.edits().iter().all(|edit| edit.key != "workload.engine"), "{plan:?}");
     assert!(host.notes.concat().contains("no containers"), "{plan:?}");

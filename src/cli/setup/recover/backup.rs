@@ -21,7 +21,7 @@ use postroad_host::{
 use postroad_services::workload::{parse_snapshots, repository_with_login};
 use postroad_trust::Authority;
 
-use super::plan::{Loss, refused};
+use super::plan::{RecoveryPlan, refused};
 use crate::cli::{
     backup::file,
     backups::input::{read_key, read_variables},
@@ -30,15 +30,15 @@ use crate::cli::{
     init::remote,
     setup::{
         fitness::unfit,
+        inputs::InspectedHost,
         plan::{Plan, Step},
         restic::{self, Restic},
         shell::{self, say},
-        wanted::Seen,
     },
 };
 
 #[derive(Debug, Args)]
-pub(super) struct Source {
+pub(super) struct BackupSource {
     /// If every control node is lost: the location of the nightly backups, or a file of postroad backup
     #[arg(long, value_name = "LOCATION")]
     backups: Option<String>,
@@ -50,21 +50,21 @@ pub(super) struct Source {
     env_file: Option<PathBuf>,
 }
 
-pub(super) struct Opened {
+pub(super) struct OpenedBackup {
     pub(super) document: BackupDocument,
     pub(super) backup: Backup,
 }
 
-impl Source {
+impl BackupSource {
     pub(super) fn open(
         &self,
         cluster: &Name,
         authority: Option<&Path>,
-        seen: &[Seen],
+        inspected: &[InspectedHost],
         yes: bool,
-    ) -> Result<Opened, Failure> {
+    ) -> Result<OpenedBackup, Failure> {
         let Some(place) = &self.backups else {
-            if seen.iter().all(|host| host.is_named) && Saved::read(cluster)?.is_none() {
+            if inspected.iter().all(|host| host.is_named) && Saved::read(cluster)?.is_none() {
                 let hint = format!(
                     "Check the name: postroad context list. If a host is left: postroad context add {cluster} TARGET. If \
                      all are lost, add: --backups LOCATION --key-file FILE"
@@ -82,18 +82,24 @@ impl Source {
         let bytes = if path.is_file() {
             file::read(&path)?
         } else {
-            self.fetch(place, &stated_fingerprint(cluster, authority)?, seen, yes)?
+            self.fetch(place, &stated_fingerprint(cluster, authority)?, inspected, yes)?
         };
         let (document, backup) = file::open_with_key(&bytes, place, self.key_file.as_deref())?;
         if document.cluster != *cluster {
             let message = format!("{place} has a backup of {}, not of {cluster}", document.cluster);
             return Err(refused(message, "Name the backups of this cluster"));
         }
-        Ok(Opened { document, backup })
+        Ok(OpenedBackup { document, backup })
     }
 
     /// A new host reads the backup, because only the hosts need restic, and only they may have the directory mounted.
-    fn fetch(&self, place: &str, fingerprint: &str, seen: &[Seen], yes: bool) -> Result<Vec<u8>, Failure> {
+    fn fetch(
+        &self,
+        place: &str,
+        fingerprint: &str,
+        inspected: &[InspectedHost],
+        yes: bool,
+    ) -> Result<Vec<u8>, Failure> {
         location::check(place)?;
         let key_file = self.key_file.as_deref().ok_or_else(|| {
             Failure::usage("the backups open only with their key").hint("Add --key-file with the file of backups set")
@@ -102,7 +108,7 @@ impl Source {
         let repository = repository_with_login(&location::repository(place, None), &variables);
         variables.insert("RESTIC_REPOSITORY".to_owned(), repository);
         variables.insert("RESTIC_PASSWORD".to_owned(), read_key(key_file)?);
-        let Some(host) = seen.iter().find(|host| host.is_named) else {
+        let Some(host) = inspected.iter().find(|host| host.is_named) else {
             return Err(Failure::usage("a restore needs a new server").hint("Add one: --off NODE=TARGET"));
         };
         let target = &host.target;
@@ -171,13 +177,18 @@ fn stated_fingerprint(cluster: &Name, given: Option<&Path>) -> Result<String, Fa
 }
 
 /// Takes the plan's [`Step::Restore`], if an earlier run has not.
-pub(super) fn restore(plan: &Plan, opened: &Opened, authority: Option<&Authority>, loss: &Loss) -> Result<(), Failure> {
+pub(super) fn restore(
+    plan: &Plan,
+    opened: &OpenedBackup,
+    authority: Option<&Authority>,
+    recovery: &RecoveryPlan,
+) -> Result<(), Failure> {
     let Some(host) = plan.hosts.iter().find(|host| host.steps.contains(&Step::Restore)) else { return Ok(()) };
     let authority = authority.ok_or_else(|| Failure::usage("a restore needs --authority"))?;
     say(&format!("{}: restoring the cluster", host.name));
     let founding = remote::arguments(authority, &host.name, host.address.as_deref().unwrap_or_default());
     let mut step = vec!["run", host.program.as_str()];
     step.extend(founding.iter().map(String::as_str));
-    step.extend(loss.declared.iter().flat_map(|node| ["--off", node.as_str()]));
+    step.extend(recovery.declared.iter().flat_map(|node| ["--off", node.as_str()]));
     remote::found(shell::quiet_command(host.target(), &step)?, authority, Some(&opened.document))
 }

@@ -14,8 +14,8 @@ use postroad_host::output::{errors::Failure, shell::quoted};
 
 use crate::cli::setup::{
     configuration::PATH,
+    inputs::{EnrolledNode, Roster},
     plan::{Host, Plan},
-    wanted::{Enrolled, Roster},
 };
 
 /// Where a node is, or will be.
@@ -27,7 +27,7 @@ struct Place<'a> {
 }
 
 impl<'a> Place<'a> {
-    fn recorded(node: &'a Enrolled) -> Option<Self> {
+    fn recorded(node: &'a EnrolledNode) -> Option<Self> {
         let address = node.address.as_deref()?;
         Some(Self { node: &node.name, role: node.role, address, machine: node.machine.as_ref() })
     }

@@ -17,33 +17,33 @@ use postroad_host::output::{
 };
 use postroad_trust::Fingerprint;
 
-use super::{backup::Opened, clash};
+use super::{backup::OpenedBackup, clash};
 use crate::cli::setup::{
     fitness::unfit,
+    inputs::{DesiredCluster, EnrolledNode, InspectedHost, Roster},
     plan::{self, Plan, Step},
     steps,
-    wanted::{Enrolled, Roster, Seen, Wanted},
 };
 
 /// One `--off`.
 #[derive(Clone, Debug)]
-pub(super) struct Off {
+pub(super) struct LostNode {
     pub(super) node: Name,
     pub(super) target: Option<Target>,
 }
 
 /// `NODE` or `NODE=TARGET`.
-pub(super) fn off(text: &str) -> Result<Off, String> {
+pub(super) fn parse_lost_node(text: &str) -> Result<LostNode, String> {
     let (node, target) = text.split_once('=').map_or((text, None), |(node, target)| (node, Some(target)));
     let node = node.parse().map_err(|error| format!("{error}; write the node's name, as in fra-1=root@new-server"))?;
     let target = target.map(str::parse).transpose().map_err(|failure: Failure| failure.message)?;
-    Ok(Off { node, target })
+    Ok(LostNode { node, target })
 }
 
-pub(super) fn check_distinct(all: &[Off]) -> Result<(), Failure> {
-    for (position, off) in all.iter().enumerate() {
-        if all[..position].iter().any(|earlier| earlier.node == off.node) {
-            return Err(Failure::usage(format!("--off names {} twice", off.node)).hint("Name each node once"));
+pub(super) fn check_distinct(all: &[LostNode]) -> Result<(), Failure> {
+    for (position, lost_node) in all.iter().enumerate() {
+        if all[..position].iter().any(|earlier| earlier.node == lost_node.node) {
+            return Err(Failure::usage(format!("--off names {} twice", lost_node.node)).hint("Name each node once"));
         }
     }
     Ok(())
@@ -60,9 +60,9 @@ pub(super) fn refused(message: String, hint: impl Into<String>) -> Failure {
 
 /// The cluster, as a control node or a backup knows it.
 #[derive(Default)]
-pub(super) struct Fleet {
+pub(super) struct ClusterView {
     roster: Roster,
-    numbers: BTreeMap<String, NodeId>,
+    node_ids: BTreeMap<String, NodeId>,
     /// The control nodes that vote.
     voters: Vec<String>,
     has_leader: bool,
@@ -74,8 +74,8 @@ pub(super) struct Fleet {
     has_data_backups: bool,
 }
 
-impl Fleet {
-    pub(super) fn ask(client: &Client) -> Result<Self, Failure> {
+impl ClusterView {
+    pub(super) fn query(client: &Client) -> Result<Self, Failure> {
         let roster = steps::roster(client)?;
         let (list, _) = client.call(endpoint::NODE_LIST.request())?;
         let (control, _) = client.call(endpoint::CONTROL_LIST.request())?;
@@ -85,21 +85,21 @@ impl Fleet {
             voters: control.voters().map(|member| member.name.clone()).collect(),
             has_leader: list.nodes.iter().any(|node| node.alive.is_some()),
             level: list.level,
-            numbers: list.nodes.into_iter().map(|node| (node.name, node.id)).collect_map(),
+            node_ids: list.nodes.into_iter().map(|node| (node.name, node.id)).collect_map(),
             workloads: page.workloads,
             ..Self::default()
         })
     }
 
-    pub(super) fn of_backup(opened: &Opened) -> Self {
+    pub(super) fn from_backup(opened: &OpenedBackup) -> Self {
         let state = &opened.backup.state;
-        let mut fleet = Self { level: state.level, taken: Some(opened.document.time), ..Self::default() };
-        fleet.has_data_backups = state.workloads.backups.settings.is_some();
+        let mut view = Self { level: state.level, taken: Some(opened.document.time), ..Self::default() };
+        view.has_data_backups = state.workloads.backups.settings.is_some();
         if let Some(authority) = state.authorities.first() {
-            fleet.roster.fingerprint = Fingerprint::of(authority).to_string();
+            view.roster.fingerprint = Fingerprint::of(authority).to_string();
         }
         for record in state.nodes.values() {
-            fleet.roster.nodes.push(Enrolled {
+            view.roster.nodes.push(EnrolledNode {
                 name: record.name.to_string(),
                 role: highest_role(&record.roles),
                 address: record.advertised.clone(),
@@ -109,7 +109,7 @@ impl Fleet {
                 is_promoted: false,
             });
         }
-        fleet
+        view
     }
 
     fn is_control(&self, node: &Name) -> bool {
@@ -119,17 +119,17 @@ impl Fleet {
 
 /// How the cluster gets a leader.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum Way {
+pub(super) enum Strategy {
     /// Most of its voters are left.
-    Majority,
+    Quorum,
     /// The control node on this host goes on without the other voters.
-    Alone { target: Target, lost: Vec<String> },
+    SoleSurvivor { target: Target, lost: Vec<String> },
     /// This new host begins from the backup.
     Restore { target: Target },
 }
 
 #[derive(Debug)]
-pub(super) struct Loss {
+pub(super) struct RecoveryPlan {
     /// Every node that the command names.
     pub(super) named: Vec<Name>,
     /// Those that the cluster has yet to give up. An earlier run has replaced the others.
@@ -139,61 +139,68 @@ pub(super) struct Loss {
     /// The hosts of the context that have not answered, and that the command does not name.
     silent: Vec<String>,
     /// The declared hosts that ssh could not ask, because the context lacks them.
-    unasked: Vec<Name>,
-    pub(super) way: Way,
+    unchecked: Vec<Name>,
+    pub(super) strategy: Strategy,
 }
 
-impl Loss {
+impl RecoveryPlan {
     /// `in_context` are the nodes that the context has.
     pub(super) fn find(
         cluster: &Name,
-        all: &[Off],
-        fleet: &Fleet,
-        seen: &[Seen],
+        all: &[LostNode],
+        view: &ClusterView,
+        inspected: &[InspectedHost],
         in_context: &[&Name],
     ) -> Result<Self, Failure> {
         let mut declared = Vec::new();
-        for off in all {
-            let node = &off.node;
-            let host = seen.iter().find(|host| off.target.as_ref() == Some(&host.target));
+        for lost_node in all {
+            let node = &lost_node.node;
+            let host = inspected.iter().find(|host| lost_node.target.as_ref() == Some(&host.target));
             // An earlier run may have removed a control node on which nothing depended, or left it out of a restore.
-            if fleet.roster.node(node).is_none() && !in_context.contains(&node) {
-                let names = some(fleet.roster.nodes.iter().map(|node| &node.name));
+            if view.roster.node(node).is_none() && !in_context.contains(&node) {
+                let names = some(view.roster.nodes.iter().map(|node| &node.name));
                 let message = format!("{cluster} has no node {node}");
                 return Err(Failure::not_found(code::NODE_UNKNOWN, message).hint(format!("It has {names}")));
             }
-            if !host.map_or(Ok(false), |host| has_taken_place(cluster, host, node, fleet))? {
+            if !host.map_or(Ok(false), |host| has_replaced(cluster, host, node, view))? {
                 declared.push(node.clone());
             }
         }
-        if fleet.level < Level(4) {
-            let message = format!("this command needs format level 4, and {cluster} is at level {}", fleet.level);
+        if view.level < Level(4) {
+            let message = format!("this command needs format level 4, and {cluster} is at level {}", view.level);
             let hint = "Recover by hand, as the reference of recovery describes, and then upgrade";
             return Err(Refusal::new(code::LEVEL_TOO_LOW, message, hint).into());
         }
-        let named: Vec<Name> = all.iter().map(|off| off.node.clone()).collect();
-        let vacant = all.iter().filter(|off| off.target.is_none()).map(|off| off.node.clone()).collect();
-        let unseen =
-            in_context.iter().filter(|node| !named.contains(node) && host_of(cluster, seen, node.as_str()).is_none());
+        let named: Vec<Name> = all.iter().map(|lost_node| lost_node.node.clone()).collect();
+        let vacant =
+            all.iter().filter(|lost_node| lost_node.target.is_none()).map(|lost_node| lost_node.node.clone()).collect();
+        let unseen = in_context
+            .iter()
+            .filter(|node| !named.contains(node) && host_of(cluster, inspected, node.as_str()).is_none());
         let silent = unseen.map(ToString::to_string).collect();
-        let way = if fleet.taken.is_some() {
-            way_from_backup(cluster, all, fleet, seen)?
+        let strategy = if view.taken.is_some() {
+            strategy_from_backup(cluster, all, view, inspected)?
         } else {
-            way_with_survivors(cluster, &declared, fleet, seen)?
+            strategy_with_survivors(cluster, &declared, view, inspected)?
         };
-        let unasked = declared.iter().filter(|node| !in_context.contains(node)).cloned().collect();
-        Ok(Self { named, declared, vacant, silent, unasked, way })
+        let unchecked = declared.iter().filter(|node| !in_context.contains(node)).cloned().collect();
+        Ok(Self { named, declared, vacant, silent, unchecked, strategy })
     }
 
     /// The plan of `setup` for the new hosts, in the cluster as it will be once the lost ones are declared off.
-    pub(super) fn plan_hosts(&self, wanted: &mut Wanted, fleet: &Fleet, seen: &[Seen]) -> Result<Plan, Failure> {
-        wanted.replaces = self.named.iter().filter(|node| !self.vacant.contains(node)).cloned().collect();
-        let is_among = |names: &[Name], node: &Enrolled| names.iter().any(|name| name.as_str() == node.name);
-        let mut roster = fleet.roster.clone();
+    pub(super) fn plan_hosts(
+        &self,
+        desired: &mut DesiredCluster,
+        view: &ClusterView,
+        inspected: &[InspectedHost],
+    ) -> Result<Plan, Failure> {
+        desired.replaces = self.named.iter().filter(|node| !self.vacant.contains(node)).cloned().collect();
+        let is_among = |names: &[Name], node: &EnrolledNode| names.iter().any(|name| name.as_str() == node.name);
+        let mut roster = view.roster.clone();
         roster.nodes.retain(|node| !is_among(&self.vacant, node));
-        let first = match &self.way {
-            Way::Restore { target } => wanted.names.iter().find(|(host, _)| host == target.as_str()),
-            Way::Majority | Way::Alone { .. } => None,
+        let first = match &self.strategy {
+            Strategy::Restore { target } => desired.names.iter().find(|(host, _)| host == target.as_str()),
+            Strategy::Quorum | Strategy::SoleSurvivor { .. } => None,
         };
         let first = first.map(|(_, name)| name.clone());
         for node in roster.nodes.iter_mut().filter(|node| is_among(&self.named, node)) {
@@ -204,11 +211,11 @@ impl Loss {
             }
             // A site that is not just the host's own name was the operator's choice. A flag comes later, and wins.
             if let Some(site) = node.site.clone().filter(|site| site.as_str() != node.name) {
-                wanted.sites.insert(0, (node.name.clone(), site));
+                desired.sites.insert(0, (node.name.clone(), site));
             }
         }
-        let mut plan = plan::plan(wanted, seen, Some(&roster))?;
-        clash::check(&plan, &fleet.roster)?;
+        let mut plan = plan::plan(desired, inspected, Some(&roster))?;
+        clash::check(&plan, &view.roster)?;
         for host in plan.hosts.iter_mut().filter(|host| Some(&host.name) == first.as_ref()) {
             for step in host.steps.iter_mut().filter(|step| **step == Step::TakePlace) {
                 *step = Step::Restore;
@@ -229,22 +236,22 @@ impl Loss {
     }
 
     /// What is done and lost, and what the lost hosts could still do.
-    pub(super) fn describe(&self, fleet: &Fleet) -> Vec<String> {
+    pub(super) fn describe(&self, view: &ClusterView) -> Vec<String> {
         let mut sentences = Vec::new();
         let declared = list(&self.declared);
         if !self.declared.is_empty() {
             sentences.push(format!("You declare off: {declared}. The cluster no longer waits for what ran there."));
         }
-        if !self.unasked.is_empty() {
-            sentences.push(format!("Your context lacks {}, so ssh has not looked for them.", list(&self.unasked)));
+        if !self.unchecked.is_empty() {
+            sentences.push(format!("Your context lacks {}, so ssh has not looked for them.", list(&self.unchecked)));
         }
-        if let Way::Alone { target, .. } = &self.way {
+        if let Strategy::SoleSurvivor { target, .. } = &self.strategy {
             sentences.push(format!(
                 "The node on {target} restarts as the only control node. Changes that only the others knew are lost."
             ));
         }
-        if let Some(taken) = fleet.taken {
-            let data = if fleet.has_data_backups {
+        if let Some(taken) = view.taken {
+            let data = if view.has_data_backups {
                 "Each workload whose data is lost returns to its latest backup."
             } else {
                 "Backups of data were off, so each workload whose data is lost stays down."
@@ -252,7 +259,7 @@ impl Loss {
             let age = relative_time(taken, now());
             sentences.push(format!("The cluster returns to its backup of {age}, and later changes are lost. {data}"));
         }
-        sentences.extend(fleet.workloads.iter().filter_map(|status| self.describe_workload(status)));
+        sentences.extend(view.workloads.iter().filter_map(|status| self.describe_workload(status)));
         if !self.silent.is_empty() {
             sentences.push(format!(
                 "No answer from {}, which you have not named. The cluster waits for what may run there.",
@@ -266,8 +273,8 @@ impl Loss {
             "The cluster refuses a declared host that boots again. By itself, such a host can still start \
                           replicas that need no lease, on its old data, and serve whoever DNS sends there."
                 .to_owned();
-        let controls = self.declared.iter().filter(|node| fleet.is_control(node)).count();
-        if self.way != Way::Majority && controls > 1 {
+        let controls = self.declared.iter().filter(|node| view.is_control(node)).count();
+        if self.strategy != Strategy::Quorum && controls > 1 {
             danger.push_str(" Two that boot can form a second cluster, which runs every workload again.");
         }
         sentences.push(format!("{danger} So keep them off, or erase their disks."));
@@ -323,14 +330,14 @@ impl Loss {
 }
 
 /// Whether an earlier run has made this host the node. A host that may still run the lost node's replicas is refused.
-fn has_taken_place(cluster: &Name, host: &Seen, node: &Name, fleet: &Fleet) -> Result<bool, Failure> {
+fn has_replaced(cluster: &Name, host: &InspectedHost, node: &Name, view: &ClusterView) -> Result<bool, Failure> {
     let Some(member) = host.member_of(cluster).filter(|member| member.name == *node) else {
         if host.facts.has("keepers") && host.facts.membership() == Ok(None) {
             return Err(unfit(host, "still runs replicas of an earlier node", "Reboot it, and run this command again"));
         }
         return Ok(false);
     };
-    if fleet.numbers.get(node.as_str()).is_some_and(|number| *number != member.id) {
+    if view.node_ids.get(node.as_str()).is_some_and(|number| *number != member.id) {
         let hint = "Reinstall it; or stop its node, and move its data directory and the data of its workloads away";
         return Err(refused(
             format!("{} is the former host of {node}, which the cluster has revoked", host.target),
@@ -340,25 +347,32 @@ fn has_taken_place(cluster: &Name, host: &Seen, node: &Name, fleet: &Fleet) -> R
     Ok(true)
 }
 
-fn host_of<'a>(cluster: &Name, seen: &'a [Seen], node: &str) -> Option<&'a Seen> {
-    seen.iter().find(|host| host.member_of(cluster).is_some_and(|member| member.name.as_str() == node))
+fn host_of<'a>(cluster: &Name, inspected: &'a [InspectedHost], node: &str) -> Option<&'a InspectedHost> {
+    inspected.iter().find(|host| host.member_of(cluster).is_some_and(|member| member.name.as_str() == node))
 }
 
-fn way_with_survivors(cluster: &Name, declared: &[Name], fleet: &Fleet, seen: &[Seen]) -> Result<Way, Failure> {
+fn strategy_with_survivors(
+    cluster: &Name,
+    declared: &[Name],
+    view: &ClusterView,
+    inspected: &[InspectedHost],
+) -> Result<Strategy, Failure> {
     let is_declared = |voter: &&String| declared.iter().any(|node| node.as_str() == *voter);
-    let (lost, left): (Vec<&String>, Vec<&String>) = fleet.voters.iter().partition(is_declared);
+    let (lost, left): (Vec<&String>, Vec<&String>) = view.voters.iter().partition(is_declared);
     let runs = |voter: &&String| {
-        host_of(cluster, seen, voter).and_then(|host| host.member_of(cluster)).is_some_and(|member| member.is_running)
+        host_of(cluster, inspected, voter)
+            .and_then(|host| host.member_of(cluster))
+            .is_some_and(|member| member.is_running)
     };
     let (running, silent): (Vec<&String>, Vec<&String>) = left.iter().copied().partition(runs);
-    let is_majority = |count: usize| count > fleet.voters.len() / 2;
-    if is_majority(running.len()) || is_majority(left.len()) && fleet.has_leader {
-        return Ok(Way::Majority);
+    let is_majority = |count: usize| count > view.voters.len() / 2;
+    if is_majority(running.len()) || is_majority(left.len()) && view.has_leader {
+        return Ok(Strategy::Quorum);
     }
     if let [only] = left[..]
-        && let Some(host) = host_of(cluster, seen, only)
+        && let Some(host) = host_of(cluster, inspected, only)
     {
-        return Ok(Way::Alone { target: host.target.clone(), lost: lost.into_iter().cloned().collect() });
+        return Ok(Strategy::SoleSurvivor { target: host.target.clone(), lost: lost.into_iter().cloned().collect() });
     }
     if !silent.is_empty() {
         let message = format!("the control nodes that answer are no majority, and these do not: {}", some(silent));
@@ -369,25 +383,33 @@ fn way_with_survivors(cluster: &Name, declared: &[Name], fleet: &Fleet, seen: &[
     Err(refused(message, "Reinstall all of them but one, and name each with --off NODE=TARGET too"))
 }
 
-fn way_from_backup(cluster: &Name, all: &[Off], fleet: &Fleet, seen: &[Seen]) -> Result<Way, Failure> {
-    let controls = fleet.roster.nodes.iter().filter(|node| node.role == Role::Control);
-    let unnamed: Vec<&String> =
-        controls.map(|node| &node.name).filter(|name| all.iter().all(|off| off.node.as_str() != *name)).collect();
+fn strategy_from_backup(
+    cluster: &Name,
+    all: &[LostNode],
+    view: &ClusterView,
+    inspected: &[InspectedHost],
+) -> Result<Strategy, Failure> {
+    let controls = view.roster.nodes.iter().filter(|node| node.role == Role::Control);
+    let unnamed: Vec<&String> = controls
+        .map(|node| &node.name)
+        .filter(|name| all.iter().all(|lost_node| lost_node.node.as_str() != *name))
+        .collect();
     if !unnamed.is_empty() {
         let message = format!("a restore revokes every control node, and --off does not name {}", some(unnamed));
         let hint = "If one has a vote, start its node, which loses less. Otherwise switch it off or reinstall it, and \
                     name it too";
         return Err(refused(message, hint));
     }
-    let replaced: Vec<&Off> = all.iter().filter(|off| off.target.is_some() && fleet.is_control(&off.node)).collect();
+    let replaced: Vec<&LostNode> =
+        all.iter().filter(|lost_node| lost_node.target.is_some() && view.is_control(&lost_node.node)).collect();
     // An earlier run may have restored the backup, and not started the node.
-    let restored = replaced.iter().find(|off| host_of(cluster, seen, off.node.as_str()).is_some());
-    let Some(target) = restored.or(replaced.first()).and_then(|off| off.target.clone()) else {
+    let restored = replaced.iter().find(|lost_node| host_of(cluster, inspected, lost_node.node.as_str()).is_some());
+    let Some(target) = restored.or(replaced.first()).and_then(|lost_node| lost_node.target.clone()) else {
         return Err(
             Failure::usage("a restore needs a new server for a control node").hint("Add one: --off NODE=TARGET")
         );
     };
-    Ok(Way::Restore { target })
+    Ok(Strategy::Restore { target })
 }
 
 #[cfg(test)]

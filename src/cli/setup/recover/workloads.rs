@@ -19,7 +19,7 @@ use postroad_cluster::{id::Name, limits::REPORT_STALE, printable::some, refusal:
 use postroad_host::output::{errors::Failure, format::now};
 use serde::Serialize;
 
-use super::plan::Loss;
+use super::plan::RecoveryPlan;
 use crate::cli::setup::{shell::say, steps::patiently};
 
 /// How long a workload may take after the last thing that was done for it. The longest lease, a pull and the recovery of
@@ -40,14 +40,14 @@ pub(super) enum Round {
 
 /// What has become of a workload.
 #[derive(Debug, Serialize)]
-pub(super) struct Fate {
+pub(super) struct Outcome {
     name: Name,
     runs_on: Vec<String>,
     /// Why it does not run although it should.
     pub(super) obstacle: Option<String>,
 }
 
-impl Fate {
+impl Outcome {
     pub(super) fn describe(&self) -> String {
         let name = &self.name;
         match &self.obstacle {
@@ -83,23 +83,23 @@ enum Order {
 }
 
 /// `could_all_report` says that a surviving standby has had time to report its copy.
-fn need(status: &WorkloadStatus, loss: &Loss, could_all_report: bool) -> Need {
+fn need(status: &WorkloadStatus, recovery: &RecoveryPlan, could_all_report: bool) -> Need {
     if status.restore.is_some() {
         return Need::EndOfRestore;
     }
     if status.serving().next().is_some() && status.data.as_ref().is_none_or(|data| data.change.is_none()) {
         return Need::Nothing;
     }
-    if loss.leaves_no_node(status) && status.is_wanted() {
+    if recovery.leaves_no_node(status) && status.is_wanted() {
         return Need::Operator("each node that may run it is without a host".to_owned());
     }
     if let Some(data) = &status.data
-        && let Some(need) = need_of_owned_data(status, data, loss, could_all_report)
+        && let Some(need) = need_of_owned_data(status, data, recovery, could_all_report)
     {
         return need;
     }
     let reporting = status.candidates.iter().find(|candidate| candidate.is_reporting);
-    if status.awaits_restore && !loss.leaves_no_node(status) {
+    if status.awaits_restore && !recovery.leaves_no_node(status) {
         return reporting.map_or(Need::Time, |host| restore_on(status, &host.node));
     }
     if !status.is_wanted() {
@@ -115,18 +115,23 @@ fn need(status: &WorkloadStatus, loss: &Loss, could_all_report: bool) -> Need {
 }
 
 /// Nothing if the owner still has the data.
-fn need_of_owned_data(status: &WorkloadStatus, data: &DataStatus, loss: &Loss, could_all_report: bool) -> Option<Need> {
+fn need_of_owned_data(
+    status: &WorkloadStatus,
+    data: &DataStatus,
+    recovery: &RecoveryPlan,
+    could_all_report: bool,
+) -> Option<Need> {
     if data.change.is_some() {
         return Some(Need::OwnerChange);
     }
     let owner = &data.owner;
-    let is_lost = loss.is_named(owner) && data.is_unreachable(owner) || data.loss().is_some();
+    let is_lost = recovery.is_named(owner) && data.is_unreachable(owner) || data.loss().is_some();
     if data.is_doubted || !is_lost {
         return None;
     }
     // The owner's trouble may have nothing to do with this loss. Only a place that this command has chosen is empty.
-    let has_lost_standby = data.standby.as_ref().is_some_and(|standby| loss.is_named(standby));
-    if !loss.is_named(owner) && !has_lost_standby {
+    let has_lost_standby = data.standby.as_ref().is_some_and(|standby| recovery.is_named(standby));
+    if !recovery.is_named(owner) && !has_lost_standby {
         return None;
     }
     if let Some(standby) = data.promotable() {
@@ -144,7 +149,7 @@ fn need_of_owned_data(status: &WorkloadStatus, data: &DataStatus, loss: &Loss, c
     if !data.is_unreachable(owner) {
         return Some(restore_on(status, owner));
     }
-    if !loss.is_vacant(owner) {
+    if !recovery.is_vacant(owner) {
         return Some(Need::Time);
     }
     let host = status.candidates.iter().find(|candidate| candidate.is_reporting);
@@ -265,7 +270,7 @@ fn send(client: &Client, status: &WorkloadStatus, order: &Order) -> Result<u64, 
 }
 
 /// Does for each workload what it needs in this round, and waits until it needs no more.
-pub(super) fn bring_back(client: &Client, loss: &Loss, round: Round) -> Result<Vec<Fate>, Failure> {
+pub(super) fn bring_back(client: &Client, recovery: &RecoveryPlan, round: Round) -> Result<Vec<Outcome>, Failure> {
     if round == Round::Last {
         say("waiting until the workloads run");
     }
@@ -273,20 +278,20 @@ pub(super) fn bring_back(client: &Client, loss: &Loss, round: Round) -> Result<V
     let mut all: BTreeMap<Name, Progress> = BTreeMap::new();
     loop {
         let (page, _) = patiently(|| client.call(endpoint::WORKLOAD_PAGE.request()))?;
-        let mut fates = Vec::new();
+        let mut outcomes = Vec::new();
         for status in &page.workloads {
             let new = || Progress { given: Vec::new(), since: began, refused_since: None, end: None };
             let progress = all.entry(status.name.clone()).or_insert_with(new);
             if progress.end.is_none() {
-                progress.advance(client, status, need(status, loss, began.elapsed() > REPORT_STALE), round);
+                progress.advance(client, status, need(status, recovery, began.elapsed() > REPORT_STALE), round);
             }
             if let Some(end) = progress.end.clone() {
                 let runs_on = status.serving().map(|replica| replica.node.clone()).collect();
-                fates.push(Fate { name: status.name.clone(), runs_on, obstacle: end.err() });
+                outcomes.push(Outcome { name: status.name.clone(), runs_on, obstacle: end.err() });
             }
         }
-        if fates.len() == page.workloads.len() {
-            return Ok(fates);
+        if outcomes.len() == page.workloads.len() {
+            return Ok(outcomes);
         }
         thread::sleep(POLL);
     }
@@ -296,7 +301,7 @@ pub(super) fn bring_back(client: &Client, loss: &Loss, round: Round) -> Result<V
 mod tests {
     use serde_json::{Value, json};
 
-    use super::{super::plan::tests::loss, *};
+    use super::{super::plan::tests::recovery, *};
 
     /// A workload that is down, with backups. Of its nodes `a`, `b` and `c`, those in `reporting` report.
     fn status(reporting: &str, changes: &Value) -> WorkloadStatus {
@@ -341,7 +346,7 @@ mod tests {
             (&["a"], &[], "a", &json!({ "awaits_restore": true, "backup": null }), false, operator.clone()),
             (&["a"], &[], "a", &json!({ "state": "stopped" }), false, Need::Nothing),
         ] {
-            let found = match need(&status(reporting, changes), &loss(named, vacant), is_late) {
+            let found = match need(&status(reporting, changes), &recovery(named, vacant), is_late) {
                 Need::Operator(_) => operator.clone(),
                 found => found,
             };

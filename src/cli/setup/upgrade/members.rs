@@ -12,15 +12,15 @@ use crate::cli::setup::{
     configuration::Configuration,
     fitness::{self, unfit},
     host_program::node_release,
+    inputs::{InspectedHost, Roster},
     program::Program,
-    wanted::{Roster, Seen},
 };
 
 #[derive(Debug)]
 pub(super) struct Member<'a> {
     pub(super) name: &'a str,
     pub(super) role: Role,
-    pub(super) host: &'a Seen,
+    pub(super) host: &'a InspectedHost,
     is_outdated: bool,
 }
 
@@ -31,7 +31,7 @@ pub(super) struct Members<'a> {
     pub(super) notes: Vec<String>,
 }
 
-fn is_host_of(host: &Seen, roster: &Roster, node: &str) -> bool {
+fn is_host_of(host: &InspectedHost, roster: &Roster, node: &str) -> bool {
     let Ok(Some(member)) = host.facts.membership() else { return false };
     member.fingerprint == roster.fingerprint && member.name.as_str() == node
 }
@@ -39,7 +39,7 @@ fn is_host_of(host: &Seen, roster: &Roster, node: &str) -> bool {
 impl<'a> Members<'a> {
     pub(super) fn find(
         roster: &'a Roster,
-        seen: &'a [Seen],
+        inspected: &'a [InspectedHost],
         skip: &[Name],
         programs: &Program,
         release: &str,
@@ -55,7 +55,7 @@ impl<'a> Members<'a> {
             if skip.iter().any(|skipped| skipped.as_str() == name) {
                 continue;
             }
-            let Some(host) = seen.iter().find(|host| is_host_of(host, roster, name)) else {
+            let Some(host) = inspected.iter().find(|host| is_host_of(host, roster, name)) else {
                 lacking.push(name);
                 continue;
             };
@@ -119,21 +119,26 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::cli::setup::{facts::Facts, wanted::Enrolled};
+    use crate::cli::setup::{facts::Facts, inputs::EnrolledNode};
 
-    fn host(name: &str, fingerprint: &str, more: &str) -> Seen {
+    fn host(name: &str, fingerprint: &str, more: &str) -> InspectedHost {
         let member = json!({
             "cluster": "harbour", "fingerprint": fingerprint, "id": 1, "name": name, "roles": [], "is_running": true,
         });
         let inspection = HEXLOWER.encode(json!({ "data": { "member": member } }).to_string().as_bytes());
         let facts = format!(";system Linux;systemd;machine x86_64;inspection {inspection};{more}");
         let facts = Facts::parse(&facts.replace(';', "\n@postroad "));
-        Seen { target: format!("root@{name}").parse().unwrap(), dialled: name.to_owned(), is_named: false, facts }
+        InspectedHost {
+            target: format!("root@{name}").parse().unwrap(),
+            dialled: name.to_owned(),
+            is_named: false,
+            facts,
+        }
     }
 
     #[test]
     fn every_node_needs_a_fitting_host_unless_it_is_skipped() {
-        let node = |name: &str, role| Enrolled {
+        let node = |name: &str, role| EnrolledNode {
             name: name.to_owned(),
             role,
             address: None,
@@ -156,9 +161,9 @@ mod tests {
             ("ff", "active;node-release 0.3.0", "a", "USAGE"),
             ("ff", "active;node-release 0.3.0", "c", "USAGE"),
         ] {
-            let seen = [host("a", "ff", "active;node-release 0.4.0"), host("b", fingerprint, facts)];
+            let inspected = [host("a", "ff", "active;node-release 0.4.0"), host("b", fingerprint, facts)];
             let skip: Vec<Name> = skip.split_whitespace().map(|name| name.parse().unwrap()).collect();
-            let found = match Members::find(&roster, &seen, &skip, &programs, "0.4.0") {
+            let found = match Members::find(&roster, &inspected, &skip, &programs, "0.4.0") {
                 Ok(members) => some(members.trusting().iter().map(|member| member.name)),
                 Err(refusal) => refusal.code.into_owned(),
             };

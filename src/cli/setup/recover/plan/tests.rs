@@ -6,20 +6,20 @@ use serde_json::json;
 use super::*;
 use crate::cli::setup::{facts::Facts, plan::tests as setup};
 
-pub(in super::super) fn loss(named: &[&str], vacant: &[&str]) -> Loss {
+pub(in super::super) fn recovery(named: &[&str], vacant: &[&str]) -> RecoveryPlan {
     let names = |texts: &[&str]| texts.iter().map(|text| text.parse().unwrap()).collect::<Vec<Name>>();
-    Loss {
+    RecoveryPlan {
         named: names(named),
         declared: names(named),
         vacant: names(vacant),
         silent: Vec::new(),
-        unasked: Vec::new(),
-        way: Way::Majority,
+        unchecked: Vec::new(),
+        strategy: Strategy::Quorum,
     }
 }
 
 /// `a` is the running node a on the host a, `x:b:7` is the node b with the number 7 on x, and `x:` is empty.
-fn host(word: &str) -> Seen {
+fn host(word: &str) -> InspectedHost {
     let parts: Vec<&str> = word.split(':').collect();
     let name = *parts.get(1).unwrap_or(&parts[0]);
     let number: u64 = parts.get(2).map_or(1, |number| number.parse().unwrap());
@@ -29,14 +29,14 @@ fn host(word: &str) -> Seen {
     let member = if name.is_empty() { json!(null) } else { member };
     let inspection = HEXLOWER.encode(json!({ "data": { "member": member } }).to_string().as_bytes());
     let facts = Facts::parse(&format!("@postroad inspection {inspection}"));
-    Seen { target: parts[0].parse().unwrap(), dialled: String::new(), is_named: parts.len() > 1, facts }
+    InspectedHost { target: parts[0].parse().unwrap(), dialled: String::new(), is_named: parts.len() > 1, facts }
 }
 
-fn fleet(voters: &str, is_backup: bool) -> Fleet {
-    let mut fleet = Fleet { level: Level(4), taken: is_backup.then_some(WallTime(0)), ..Fleet::default() };
+fn view(voters: &str, is_backup: bool) -> ClusterView {
+    let mut view = ClusterView { level: Level(4), taken: is_backup.then_some(WallTime(0)), ..ClusterView::default() };
     for name in voters.split(' ').map(str::to_owned) {
         let role = Role::Control;
-        let node = Enrolled {
+        let node = EnrolledNode {
             name: name.clone(),
             role,
             address: Some(format!("{name}:9443")),
@@ -45,11 +45,11 @@ fn fleet(voters: &str, is_backup: bool) -> Fleet {
             is_alive: false,
             is_promoted: true,
         };
-        fleet.roster.nodes.push(node);
-        fleet.numbers.insert(name.clone(), NodeId(1));
-        fleet.voters.push(name);
+        view.roster.nodes.push(node);
+        view.node_ids.insert(name.clone(), NodeId(1));
+        view.voters.push(name);
     }
-    fleet
+    view
 }
 
 #[test]
@@ -67,16 +67,21 @@ fn only_the_named_hosts_are_given_up_and_the_rest_decides_the_way() {
         ("a b c", true, "x:", "a b=x", "RECOVERY_REFUSED"),
         ("a b c", true, "x:", "a b c", "USAGE"),
     ] {
-        let seen: Vec<Seen> = hosts.split(' ').map(host).collect();
-        let all: Vec<Off> = named.split(' ').map(|word| off(word).unwrap()).collect();
-        let found = match Loss::find(&"harbour".parse().unwrap(), &all, &fleet(voters, is_backup), &seen, &[]) {
-            Ok(Loss { way: Way::Majority, declared, .. }) => format!("majority without {}", list(&declared)),
-            Ok(Loss { way: Way::Alone { target, lost }, .. }) => format!("{target} alone without {}", some(lost)),
-            Ok(Loss { way: Way::Restore { target }, declared, .. }) => {
-                format!("{target} restores without {}", list(&declared))
-            }
-            Err(failure) => failure.code.into_owned(),
-        };
+        let inspected: Vec<InspectedHost> = hosts.split(' ').map(host).collect();
+        let all: Vec<LostNode> = named.split(' ').map(|word| parse_lost_node(word).unwrap()).collect();
+        let found =
+            match RecoveryPlan::find(&"harbour".parse().unwrap(), &all, &view(voters, is_backup), &inspected, &[]) {
+                Ok(RecoveryPlan { strategy: Strategy::Quorum, declared, .. }) => {
+                    format!("majority without {}", list(&declared))
+                }
+                Ok(RecoveryPlan { strategy: Strategy::SoleSurvivor { target, lost }, .. }) => {
+                    format!("{target} alone without {}", some(lost))
+                }
+                Ok(RecoveryPlan { strategy: Strategy::Restore { target }, declared, .. }) => {
+                    format!("{target} restores without {}", list(&declared))
+                }
+                Err(failure) => failure.code.into_owned(),
+            };
         assert_eq!(found, expected, "{voters}; {hosts}; {named}");
     }
 }
@@ -101,25 +106,26 @@ fn a_new_host_that_would_clash_with_another_node_is_refused() {
         ("b=c c=b", &[("c", ""), ("b", "")], taken),
     ] {
         for is_backup in [false, true] {
-            let mut fleet = fleet("a b c", is_backup);
-            fleet.roster.nodes[0].machine = None;
-            let all: Vec<Off> = named.split(' ').map(|word| off(&word.replace('=', "=root@")).unwrap()).collect();
-            let seen: Vec<Seen> =
+            let mut view = view("a b c", is_backup);
+            view.roster.nodes[0].machine = None;
+            let all: Vec<LostNode> =
+                named.split(' ').map(|word| parse_lost_node(&word.replace('=', "=root@")).unwrap()).collect();
+            let inspected: Vec<InspectedHost> =
                 hosts.iter().map(|(name, text)| setup::host(name, &setup::configured(text))).collect();
-            let mut wanted = setup::wanted();
-            let mut loss = loss(&[], &[]);
-            for Off { node, target } in all {
-                loss.named.push(node.clone());
+            let mut desired = setup::desired();
+            let mut recovery = recovery(&[], &[]);
+            for LostNode { node, target } in all {
+                recovery.named.push(node.clone());
                 match target {
-                    Some(target) => wanted.names.push((target.to_string(), node)),
-                    None => loss.vacant.push(node),
+                    Some(target) => desired.names.push((target.to_string(), node)),
+                    None => recovery.vacant.push(node),
                 }
             }
-            loss.declared.clone_from(&loss.named);
+            recovery.declared.clone_from(&recovery.named);
             if is_backup {
-                loss.way = Way::Restore { target: seen[0].target.clone() };
+                recovery.strategy = Strategy::Restore { target: inspected[0].target.clone() };
             }
-            let failure = loss.plan_hosts(&mut wanted, &fleet, &seen).err();
+            let failure = recovery.plan_hosts(&mut desired, &view, &inspected).err();
             let (code, advice) = expected.split_once(": ").unwrap_or_default();
             let found = failure.as_ref().map_or("", |failure| &*failure.code);
             assert_eq!(found, code, "{named}; {hosts:?}: {failure:?}");

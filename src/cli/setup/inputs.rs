@@ -11,7 +11,7 @@ use super::{facts::Facts, program::Program};
 use crate::cli::service::inspect::Membership;
 
 #[derive(Clone, Debug)]
-pub(super) struct Wanted {
+pub(super) struct DesiredCluster {
     pub(super) cluster: Name,
     pub(super) program: Program,
     /// Each host, as the operator calls it, with its value.
@@ -25,9 +25,9 @@ pub(super) struct Wanted {
     pub(super) installs_restic: bool,
 }
 
-/// A host that has been looked at.
+/// A host with the facts that `look.sh` collected from it.
 #[derive(Clone, Debug)]
-pub(super) struct Seen {
+pub(super) struct InspectedHost {
     pub(super) target: Target,
     /// What ssh dials.
     pub(super) dialled: String,
@@ -40,11 +40,11 @@ pub(super) struct Seen {
 #[derive(Clone, Debug, Default)]
 pub(super) struct Roster {
     pub(super) fingerprint: String,
-    pub(super) nodes: Vec<Enrolled>,
+    pub(super) nodes: Vec<EnrolledNode>,
 }
 
 #[derive(Clone, Debug)]
-pub(super) struct Enrolled {
+pub(super) struct EnrolledNode {
     pub(super) name: String,
     pub(super) role: Role,
     pub(super) address: Option<String>,
@@ -57,12 +57,12 @@ pub(super) struct Enrolled {
 }
 
 impl Roster {
-    pub(super) fn node(&self, name: &Name) -> Option<&Enrolled> {
+    pub(super) fn node(&self, name: &Name) -> Option<&EnrolledNode> {
         self.nodes.iter().find(|node| node.name == name.as_str())
     }
 }
 
-impl Seen {
+impl InspectedHost {
     /// Its place in a cluster of this name.
     pub(super) fn member_of(&self, cluster: &Name) -> Option<Membership> {
         self.facts.membership().ok()?.filter(|member| member.cluster == *cluster)

@@ -26,68 +26,69 @@ const SECTIONS: [&str; 6] = ["alert", "console", "health", "http", "link", "log"
 /// `setup` decides on the ports of the ingress, and each host has its own addresses.
 const OWN_KEYS: [&str; 3] = ["http.listen", "http.listen_tls", "health.dns_addresses"];
 
-pub(super) struct Inheritance<'a> {
-    heirs: Vec<Heir<'a>>,
+pub(super) struct SharedSettings<'a> {
+    recipients: Vec<Recipient<'a>>,
     deploy_keys: Vec<SharedKey>,
     /// What could not be found out.
-    doubts: Vec<String>,
+    warnings: Vec<String>,
 }
 
-struct Heir<'a> {
+struct Recipient<'a> {
     host: &'a Host,
     /// The configuration of one of the hosts that it takes after, and the keys on which all of them agree.
-    model: Option<Configuration>,
+    reference: Option<Configuration>,
     keys: Vec<&'static Key>,
 }
 
-fn shared_keys(models: &[Configuration], own: &Configuration) -> Vec<&'static Key> {
+fn shared_keys(references: &[Configuration], own: &Configuration) -> Vec<&'static Key> {
     let is_shared = |key: &&'static Key| {
         let path = key.path();
-        let Some(value) = models.first().and_then(|model| model.get(&path)) else { return false };
+        let Some(value) = references.first().and_then(|reference| reference.get(&path)) else { return false };
         let is_address_of_host = value.parse::<SocketAddr>().is_ok_and(|address| !address.ip().is_unspecified());
         SECTIONS.contains(&key.section)
             && !OWN_KEYS.contains(&path.as_str())
             && !is_address_of_host
             && own.get(&path).is_none()
-            && models.iter().all(|model| model.get(&path).as_ref() == Some(&value))
+            && references.iter().all(|reference| reference.get(&path).as_ref() == Some(&value))
     };
     KEYS.iter().filter(is_shared).collect()
 }
 
-impl<'a> Inheritance<'a> {
+impl<'a> SharedSettings<'a> {
     pub(super) fn find(plan: &'a Plan) -> Self {
-        let mut inheritance = Self { heirs: Vec::new(), deploy_keys: Vec::new(), doubts: Vec::new() };
-        let survivors: Vec<&Host> = plan.hosts.iter().filter(|host| !host.seen.is_named).collect();
-        let parse = |host: &Host| Configuration::parse(&host.seen.facts.configuration()).ok();
+        let mut shared_settings = Self { recipients: Vec::new(), deploy_keys: Vec::new(), warnings: Vec::new() };
+        let survivors: Vec<&Host> = plan.hosts.iter().filter(|host| !host.inspected.is_named).collect();
+        let parse = |host: &Host| Configuration::parse(&host.inspected.facts.configuration()).ok();
         for host in plan.named().filter(|host| host.steps.contains(&Step::Start)) {
             // Only control nodes need `[alert]`, so a host takes after those of its role if there are any.
             let has_peers = survivors.iter().any(|other| other.role == host.role);
             let peers = survivors.iter().filter(|other| other.role == host.role || !has_peers);
-            let mut models: Vec<Configuration> = peers.filter_map(|other| parse(other)).collect();
-            let keys = parse(host).map(|own| shared_keys(&models, &own)).unwrap_or_default();
-            inheritance.heirs.push(Heir { host, model: models.pop(), keys });
+            let mut references: Vec<Configuration> = peers.filter_map(|other| parse(other)).collect();
+            let keys = parse(host).map(|own| shared_keys(&references, &own)).unwrap_or_default();
+            shared_settings.recipients.push(Recipient { host, reference: references.pop(), keys });
         }
-        if inheritance.heirs.is_empty() {
-            return inheritance;
+        if shared_settings.recipients.is_empty() {
+            return shared_settings;
         }
         if survivors.is_empty() {
-            inheritance.doubts.push(format!(
+            shared_settings.warnings.push(format!(
                 "no host is left that has your deploy keys and your settings in {PATH}, such as [alert], so add them again"
             ));
         }
         let logins: Vec<&Target> = survivors.iter().map(|host| host.target()).collect();
         match shared::find(&logins) {
-            Ok(keys) => inheritance.deploy_keys = keys,
-            Err(failure) => inheritance.doubts.push(format!("no deploy key is passed on: {}", failure.message)),
+            Ok(keys) => shared_settings.deploy_keys = keys,
+            Err(failure) => shared_settings.warnings.push(format!("no deploy key is passed on: {}", failure.message)),
         }
-        inheritance
+        shared_settings
     }
 
     /// The sentences of the plan.
     pub(super) fn describe(&self) -> Vec<String> {
         let mut sentences = Vec::new();
-        for Heir { host, model, keys } in self.heirs.iter().filter(|heir| !heir.keys.is_empty()) {
-            let show = |key: &&Key| match model.as_ref().and_then(|model| model.get(&key.path())) {
+        for Recipient { host, reference, keys } in self.recipients.iter().filter(|recipient| !recipient.keys.is_empty())
+        {
+            let show = |key: &&Key| match reference.as_ref().and_then(|reference| reference.get(&key.path())) {
                 Some(value) if !key.kind.is_secret() => format!("{} = {value}", key.path()),
                 _ => key.path(),
             };
@@ -108,15 +109,15 @@ impl<'a> Inheritance<'a> {
     }
 
     /// The cluster works without all this, so each failure is only a warning.
-    pub(super) fn hand_over(&self) -> Vec<String> {
-        let mut warnings = self.doubts.clone();
-        for heir in &self.heirs {
-            let name = &heir.host.name;
-            if !heir.keys.is_empty() || !self.deploy_keys.is_empty() {
+    pub(super) fn apply(&self) -> Vec<String> {
+        let mut warnings = self.warnings.clone();
+        for recipient in &self.recipients {
+            let name = &recipient.host.name;
+            if !recipient.keys.is_empty() || !self.deploy_keys.is_empty() {
                 say(&format!("{name}: giving it what the other hosts have"));
             }
-            warnings.extend(heir.hand_over_settings());
-            if let Err(failure) = shared::install(heir.host.target(), &self.deploy_keys) {
+            warnings.extend(recipient.apply_settings());
+            if let Err(failure) = shared::install(recipient.host.target(), &self.deploy_keys) {
                 warnings.push(format!("{name} lacks the deploy keys: {}", failure.message));
             }
         }
@@ -124,18 +125,18 @@ impl<'a> Inheritance<'a> {
     }
 }
 
-impl Heir<'_> {
+impl Recipient<'_> {
     /// Files are not copied, since a script may need others that only its author knows.
-    fn hand_over_settings(&self) -> Option<String> {
+    fn apply_settings(&self) -> Option<String> {
         let failure = self.write(&self.keys).err()?;
         let name = &self.host.name;
         let (files, others): (Vec<&Key>, Vec<&Key>) = self.keys.iter().copied().partition(|key| key.kind == Kind::Path);
         if files.is_empty() || self.write(&others).is_err() {
             return Some(format!("{name} lacks the settings of the other hosts: {}", failure.message));
         }
-        let model = self.model.as_ref()?;
+        let reference = self.reference.as_ref()?;
         let settings: Vec<String> =
-            files.iter().filter_map(|key| Some(format!("{} = {}", key.path(), model.get(&key.path())?))).collect();
+            files.iter().filter_map(|key| Some(format!("{} = {}", key.path(), reference.get(&key.path())?))).collect();
         Some(format!(
             "{name} lacks {}. Copy each file from another host, with those that it uses. Then set the keys in {PATH}, and \
              run there: postroad node reload",
@@ -147,10 +148,10 @@ impl Heir<'_> {
         if keys.is_empty() {
             return Ok(());
         }
-        let Some(model) = &self.model else { return Ok(()) };
+        let Some(reference) = &self.reference else { return Ok(()) };
         let target = self.host.target();
         let what = "write the configuration";
-        let text = steps::read_configuration(target, what)?.with_keys_of(model, keys);
+        let text = steps::read_configuration(target, what)?.with_keys_of(reference, keys);
         shell::run(target, what, &["configure", &self.host.program, &text.len().to_string()], text.as_bytes()).map(drop)
     }
 }
@@ -165,14 +166,14 @@ mod tests {
         let common = "[alert]\nwebhook = \"https://hooks.invalid/secret\" # ours\nbegins_after_seconds = 5\n\
                       [http]\nlisten = \"0.0.0.0:80\"\n[console]\nlisten = \"127.0.0.1:9441\"\n\
                       [domain]\nzone = \"nl\"\n[health]\ndns_addresses = \"192.0.2.1\"\n[log]\nformat = \"json\"\n";
-        let models = [parse(&format!("{common}level = \"debug\"\n")), parse(common)];
+        let references = [parse(&format!("{common}level = \"debug\"\n")), parse(common)];
         let own = parse("[log]\nformat = \"human\"\n");
-        let keys = shared_keys(&models, &own);
+        let keys = shared_keys(&references, &own);
         assert_eq!(
             keys.iter().map(|key| key.path()).collect::<Vec<_>>(),
             ["alert.webhook", "alert.begins_after_seconds"]
         );
-        let written = parse(&own.with_keys_of(&models[0], &keys));
+        let written = parse(&own.with_keys_of(&references[0], &keys));
         assert_eq!(written.get("alert.webhook").as_deref(), Some("https://hooks.invalid/secret"));
         assert_eq!(written.get("alert.begins_after_seconds").as_deref(), Some("5"));
         assert_eq!(written.get("log.format").as_deref(), Some("human"));
