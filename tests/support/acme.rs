@@ -1,5 +1,5 @@
-//! Pebble, an ACME authority for tests, and a cluster with two ingress nodes that orders from it. Pebble resolves every
-//! name to a loopback address, and validates only at the ingress nodes' own port.
+//! Pebble, an ACME CA for tests, and a cluster with two ingress nodes that orders certificates from it. Pebble resolves
+//! every name to a loopback address, and validates challenges only on the port that the ingress nodes listen on.
 
 use std::{
     fs::{self, File, Permissions},
@@ -20,10 +20,10 @@ use super::{
     workloads::{SERVER, cluster_on, join_relays},
 };
 
-/// The hosts that accept requests, fra-1 and par-1. The first host, which orders, accepts none.
+/// The ingress hosts, fra-1 and par-1. The first host orders the certificates and does not accept requests.
 pub const INGRESS: [usize; 2] = [1, 2];
 
-/// A process that ends with its test.
+/// A process that is killed when it is dropped.
 pub struct Process(pub Child);
 
 impl Drop for Process {
@@ -51,7 +51,7 @@ struct Ports {
     program: u16,
 }
 
-/// Each host has its own address, since the authority knows only one port.
+/// Each host has its own address, because the CA validates on a single port.
 fn address(host: usize) -> String {
     format!("127.0.0.{}", host + 1)
 }
@@ -80,7 +80,7 @@ fn curl(arguments: &[&str]) -> Result<String, String> {
     if output.status.success() { Ok(text(&output.stdout)) } else { Err(text(&output.stderr)) }
 }
 
-/// Starts a program without this machine's proxies, and waits until it listens at these ports.
+/// Starts a program without this machine's proxy settings, and waits until it listens on `ports`.
 fn serve(program: &str, arguments: &[&str], log: PathBuf, ports: &[u16], refused_percent: u8) -> Process {
     let log = File::options().create(true).append(true).open(log).unwrap();
     let mut command = Command::new(&programs::find(&[program]).unwrap()[0]);
@@ -94,19 +94,19 @@ fn serve(program: &str, arguments: &[&str], log: PathBuf, ports: &[u16], refused
     process
 }
 
-/// The entry of a name in the output of `certificate list` or `workload show`.
+/// Returns the entry for `name` in the output of `certificate list` or `workload show`.
 pub fn named<'a>(page: &'a Value, name: &str) -> &'a Value {
     page["certificates"].as_array().into_iter().flatten().find(|known| known["name"] == name).unwrap_or(&Value::Null)
 }
 
-/// Whether every node of a name shows a certificate from this source, and all the same one.
+/// Whether all nodes that serve a name present the same certificate, and it comes from `source`.
 pub fn all_show(known: &Value, source: &str) -> bool {
     let shows = |node: &Value| node["source"] == source && node["expires"] == known["expires"];
     known["nodes"].as_array().is_some_and(|nodes| nodes.iter().all(shows))
 }
 
 impl AcmeSite {
-    /// Three running hosts of `count`, and an authority whose certificates last so many seconds.
+    /// Creates `count` hosts and starts three of them. Also starts a CA whose certificates last `lifetime` seconds.
     pub fn start(count: usize, lifetime: u64) -> Option<Self> {
         programs::find(&["pebble", "pebble-challtestsrv", "curl", "python3"])?;
         let [plain, tls, console, directory, management, dns, resolver, program] = free_ports(8).try_into().unwrap();
@@ -136,12 +136,12 @@ impl AcmeSite {
         Some(site)
     }
 
-    /// Pebble has a new root after each start, and has forgotten its accounts. `roots.pem` collects the roots.
+    /// Starts Pebble. On each start it generates a new root and forgets its accounts. `roots.pem` collects the roots.
     pub fn start_authority(&mut self) {
         self.start_authority_refusing(0);
     }
 
-    /// The same with an authority that refuses this share of good nonces.
+    /// Like [`Self::start_authority`], but the CA rejects this percentage of valid nonces.
     pub fn start_authority_refusing(&mut self, percent: u8) {
         self.pebble = None;
         let Ports { directory, management, dns, .. } = self.ports;
@@ -154,7 +154,7 @@ impl AcmeSite {
         fs::write(self.file("roots.pem"), known + &root.unwrap()).unwrap();
     }
 
-    /// Has another running host accept requests.
+    /// Enables the ingress on another running host.
     pub fn open_ingress(&self, host: usize) {
         configure_ingress(&self.hosts, host, &self.ports);
         self.hosts.say(host, "node reload").done();
@@ -168,7 +168,7 @@ impl AcmeSite {
         fs::read_to_string(self.file("pebble.log")).unwrap()
     }
 
-    /// Has the authority find a name at the address of this host.
+    /// Makes the CA resolve `name` to the address of this host.
     pub fn resolve(&self, name: &str, host: usize) {
         let post = |verb: &str, body: Value| {
             curl(&["--data", &body.to_string(), &format!("http://127.0.0.1:{}/{verb}", self.ports.resolver)]).unwrap();
@@ -183,17 +183,17 @@ impl AcmeSite {
         format!("workload add shop --run {} --env PORT={port} --port {port} --on fra-1", self.file("api"))
     }
 
-    /// The command that adds the link `wiki`, which leads to the same program by way of ams-1.
+    /// The command that adds the link `wiki`, which reaches the same program through ams-1.
     pub fn link_line(&self) -> String {
         format!("link add wiki --to ams-1=127.0.0.1:{}", self.ports.program)
     }
 
-    /// The command that has the cluster order from Pebble, without the agreement to its terms.
+    /// The command that makes the cluster order certificates from Pebble. It does not include `--agree-terms`.
     pub fn enable_line(&self) -> String {
         format!("certificate enable https://127.0.0.1:{}/dir --ca {}", self.ports.directory, self.file("pebble.pem"))
     }
 
-    /// Has the cluster order from Pebble. After a reload, it waits for the control node's election.
+    /// Makes the cluster order certificates from Pebble. After a reload, it retries until the control node is elected.
     pub fn enable(&self) {
         self.hosts.until(0, &format!("{} --agree-terms", self.enable_line()), |_| true);
     }
@@ -204,18 +204,18 @@ impl AcmeSite {
         curl(&[&["--output", "/dev/null", "--resolve", &resolve, &url], arguments].concat())
     }
 
-    /// The status with which a host answers a client that trusts only the certificates in this file.
+    /// The HTTP status that a host returns to a client that trusts only the certificates in the file `trusted`.
     pub fn status(&self, host: usize, name: &str, trusted: &str) -> Result<String, String> {
         self.fetch(host, name, &["--cacert", &self.file(trusted), "--write-out", "%{http_code}"])
     }
 
-    /// The chain that a host shows for a name, valid or not. The request itself is for no workload.
+    /// The certificate chain that a host presents for `name`, valid or not. The request itself matches no workload.
     pub fn chain(&self, host: usize, name: &str) -> Result<String, String> {
         let chain = self.fetch(host, name, &["--insecure", "--header", "Host: none.test", "--write-out", "%{certs}"]);
         chain.inspect(|chain| assert!(chain.contains("BEGIN CERTIFICATE"), "curl shows no certificates: {chain}"))
     }
 
-    /// The status with which a host answers a request without TLS.
+    /// The HTTP status that a host returns for a request without TLS.
     pub fn plain_status(&self, host: usize, name: &str) -> String {
         let (header, url) = (format!("Host: {name}"), format!("http://{}:{}/", address(host), self.ports.plain));
         curl(&["--output", "/dev/null", "--write-out", "%{http_code}", "--header", &header, &url]).unwrap()

@@ -1,6 +1,6 @@
-//! What a text advises: its commands, as a person would copy them.
+//! Extracts the commands that a message recommends, the way a user would copy them.
 
-/// The beginning of a text, up to the end of its sentence or of the part of it.
+/// Returns the start of `text`, up to the end of the first sentence or clause.
 pub fn phrase(text: &str) -> &str {
     let ends = |letter: char| matches!(letter, '"' | '\u{0}' | ';' | ',' | '(' | ')' | '`' | '|' | '>' | '\\' | '…');
     let part = text.split(ends).next().unwrap_or_default();
@@ -8,11 +8,12 @@ pub fn phrase(text: &str) -> &str {
     part.trim().trim_end_matches(['.', ':'])
 }
 
-/// The text up to a quote that ends it. Of a quoted argument the first word stays: `--run "/srv/api --port 1"`.
+/// Returns the text up to its closing quote. A quoted argument, as in `--run "/srv/api --port 1"`, is reduced to its
+/// first word.
 fn unquoted(mut text: &str) -> String {
     let mut found = String::new();
     while let Some((before, after)) = text.split_once('"') {
-        // In a source a quote within a text is escaped.
+        // In source code, a quote inside a string literal is escaped.
         let before = before.trim_end_matches('\\');
         found.push_str(before);
         let Some((quoted, rest)) = after.split_once('"').filter(|_| before.ends_with(' ')) else { return found };
@@ -29,7 +30,7 @@ pub fn commands(text: &str) -> Vec<String> {
         before.is_none_or(|letter| !(letter.is_alphanumeric() || matches!(letter, '/' | '.' | '-' | '_' | '[')))
     });
     let rest = after.map(|(at, word)| &text[at + word.len()..]);
-    // A flag of the data directory may be put in between, as in `postroad{data} node`.
+    // A placeholder for the data directory flag may follow the binary's name, as in `postroad{data} node`.
     let rest = rest.map(|rest| rest.strip_prefix('{').and_then(|rest| rest.split_once('}')).map_or(rest, |it| it.1));
     let lines = rest.filter(|rest| rest.starts_with(' ')).map(|rest| phrase(&unquoted(rest)).to_owned());
     lines.filter(|line| !line.is_empty()).collect()

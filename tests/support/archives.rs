@@ -1,7 +1,7 @@
-//! Signed releases of other versions, without a second build of the program.
+//! Builds signed releases of other versions without compiling Postroad a second time.
 //!
-//! A debug build is too large to compress, hash and send in every test. So the usual archive here holds a tiny program
-//! that executes a copy of the real one, and that copy has another version written into it.
+//! A debug build is too large to compress, hash and send in every test. Most archives therefore contain a tiny program
+//! that executes a copy of the real binary, which has been patched to report another version.
 
 use std::{
     env::consts::ARCH,
@@ -21,8 +21,8 @@ use postroad_services::release::{
 
 use super::paths;
 
-/// Copies `$1` to `$2` with the version `$3`; see `src/version.rs`. Other processes write the copy, since a file cannot
-/// be executed while a child of this process may still have it open.
+/// Copies `$1` to `$2` and patches in the version `$3`; see `src/version.rs`. Other processes write the copy, because a
+/// file cannot be executed while a child of this process may still have it open.
 const REWRITE: &str = r#"
 mark='<postroad version>'
 at=$(LC_ALL=C grep --text --byte-offset --only-matching --fixed-strings "$mark" "$1" | cut -d : -f 1)
@@ -35,7 +35,7 @@ done
 mv "$2.new" "$2"
 "#;
 
-/// No run of the tests takes longer, so an older copy of another build is not in use.
+/// No test run takes longer than this, so an older copy from another build is no longer in use.
 const COPIES_KEPT: Duration = Duration::from_hours(1);
 
 #[track_caller]
@@ -44,7 +44,7 @@ fn run(command: &mut Command) {
     assert!(output.status.success(), "{command:?}: {}", String::from_utf8_lossy(&output.stderr));
 }
 
-/// A copy of the program under test that reports `version`. Tests share it, so they should share versions too.
+/// A copy of the binary under test that reports `version`. Copies are shared, so tests should use the same versions.
 pub fn program_of(version: &str) -> PathBuf {
     let directory = paths::cache().join("programs");
     fs::create_dir_all(&directory).unwrap();
@@ -74,14 +74,14 @@ fn compile(directory: &Path, name: &str, body: &str) -> PathBuf {
     program
 }
 
-/// A tiny program that becomes [`program_of`] that version.
+/// A tiny program that executes the result of [`program_of`] for this version.
 pub fn small_program(directory: &Path, version: &str) -> PathBuf {
     let body = format!("execv(\"{}\", words); return 127;", program_of(version).display());
     compile(directory, &format!("small-{version}"), &body)
 }
 
-/// The same, but it reads `config` in place of the host's configuration. To a test it is thus a release that accepts a
-/// file which the program under test refuses. Without `config` it dies of a signal.
+/// Like [`small_program`], but it reads `config` instead of the host's configuration. It therefore looks like a release
+/// that accepts a file that the binary under test rejects. If `config` does not exist, it kills itself with a signal.
 pub fn program_reading(directory: &Path, version: &str, config: &Path) -> PathBuf {
     let (config, program) = (config.display(), program_of(version));
     let body = format!(
@@ -97,26 +97,27 @@ pub fn idle_program(directory: &Path) -> PathBuf {
     compile(directory, "idle", "return sleep(120);")
 }
 
-/// A program that passes the trial run, and fails as a node.
+/// A program that passes the trial run but fails when it is started as a node.
 pub fn failing_program(directory: &Path, version: &str) -> PathBuf {
     let body = format!("return count != 2 || strcmp(words[1], \"--version\") || puts(\"postroad {version}\") < 0;");
     compile(directory, &format!("failing-{version}"), &body)
 }
 
-/// A program for an archive that is never run as a node.
+/// A shell script to use as the binary in an archive that is never run as a node.
 pub fn script(directory: &Path, commands: &str) -> PathBuf {
     let path = directory.join("script");
     fs::write(&path, format!("#!/bin/sh\n{commands}\n")).unwrap();
     path
 }
 
-/// Removes the end of a file, as an interrupted copy does.
+/// Truncates a file by `bytes`, as an interrupted copy would.
 pub fn cut_off(path: &Path, bytes: usize) {
     let content = fs::read(path).unwrap();
     fs::write(path, &content[..content.len() - bytes]).unwrap();
 }
 
-/// An archive as `.ci/package` lays it out, without a signature. It replaces one of the same version and architecture.
+/// Builds an unsigned archive with the layout of `.ci/package`, replacing any archive of the same version and
+/// architecture.
 pub fn unsigned(directory: &Path, version: &str, architecture: &str, program: &Path) -> PathBuf {
     let (content, name) = (tempfile::tempdir().unwrap(), format!("postroad-{version}-{architecture}-linux"));
     let top = content.path().join(&name);
@@ -137,7 +138,7 @@ pub fn unsigned(directory: &Path, version: &str, architecture: &str, program: &P
 
 /// A signing key without a passphrase.
 pub struct Key {
-    /// For `update.keys`.
+    /// The public key, for `update.keys`.
     pub public: String,
     pub id: String,
     pub file: PathBuf,
@@ -151,12 +152,12 @@ impl Key {
         Self { public: key.public, id: key.id, file }
     }
 
-    /// The configuration of a node that trusts the key. It has no console, whose port is fixed.
+    /// The configuration of a node that trusts this key. The console is disabled because its port is fixed.
     pub fn configuration(&self) -> String {
         format!("[console]\nserve = \"off\"\n[update]\nkeys = [\"{}\"]\n", self.public)
     }
 
-    /// Writes the signature beside any file, and returns it.
+    /// Signs any file, writes the signature next to it, and returns the signature.
     pub fn sign(&self, file: &Path) -> String {
         let signer = Signer::parse(&fs::read_to_string(&self.file).unwrap()).unwrap();
         let signature = signer.sign(File::open(file).unwrap(), "a test").unwrap();

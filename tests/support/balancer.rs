@@ -1,4 +1,4 @@
-//! The balancer as its operator runs it: the program, its configuration, its status.
+//! Runs the database balancer as an operator would: starts the binary, edits its configuration and reads its status.
 
 use std::{
     fs,
@@ -19,7 +19,7 @@ use super::{
     servers::until,
 };
 
-/// A running balancer; it stops when this is dropped.
+/// A running balancer. It is stopped on drop.
 pub struct Balancer {
     directory: tempfile::TempDir,
     process: Child,
@@ -29,12 +29,12 @@ pub struct Balancer {
 }
 
 impl Balancer {
-    /// Starts one. `nodes` are lines of `[nodes]`, `monitor` and `routing` lines of these sections, `proxy` more of its own.
+    /// Starts a balancer. Each argument contains additional lines for the configuration section of the same name.
     pub fn start(proxy: &str, nodes: &str, monitor: &str, routing: &str) -> Self {
         Self::start_under(&[], proxy, nodes, monitor, routing)
     }
 
-    /// Starts one by a program that limits it; `limits` are that program and its arguments.
+    /// Starts a balancer under a wrapper that limits it. `limits` is the wrapper program and its arguments.
     pub fn start_under(limits: &[&str], proxy: &str, nodes: &str, monitor: &str, routing: &str) -> Self {
         let directory = tempfile::tempdir().unwrap();
         let ports = free_ports(3);
@@ -52,7 +52,7 @@ impl Balancer {
         balancer
     }
 
-    /// Stops its processes from running, or lets them run again.
+    /// Pauses or resumes the balancer's processes.
     pub fn pause(&self, pause: bool) {
         let which = if pause { Signal::STOP } else { Signal::CONT };
         for process in [self.supervisor(), self.pid()] {
@@ -60,7 +60,7 @@ impl Balancer {
         }
     }
 
-    /// Ends its process, and starts another one with the same configuration.
+    /// Stops the balancer and starts it again with the same configuration.
     pub fn restart(&mut self) {
         kill_process(Pid::from_raw(self.process.id().cast_signed()).unwrap(), Signal::TERM).unwrap();
         self.process.wait().unwrap();
@@ -89,7 +89,7 @@ impl Balancer {
         self.reload(&format!("{before}[nodes]\n{nodes}\n"));
     }
 
-    /// Replaces a text in the configuration and reloads it.
+    /// Replaces a string in the configuration and reloads it.
     pub fn edit(&self, from: &str, to: &str) {
         let file = self.directory.path().join("proxy.toml");
         let text = fs::read_to_string(&file).unwrap();
@@ -113,7 +113,7 @@ impl Balancer {
         output.status.success().then(|| answer["data"].clone())
     }
 
-    /// `postroad balancer status`.
+    /// Runs `postroad balancer status`.
     pub fn ask(&self, arguments: &[&str]) -> std::process::Output {
         let admin = format!("127.0.0.1:{}", self.admin);
         let mut command = Command::new(paths::program());
@@ -122,7 +122,7 @@ impl Balancer {
 
     #[track_caller]
     pub fn status(&self) -> Value {
-        // A request that a worker has accepted just before its handover gets no answer.
+        // Retry once, because a request that a worker accepts just before its handover gets no response.
         self.try_status().or_else(|| self.try_status()).unwrap_or_else(|| panic!("no status; log:\n{}", self.log()))
     }
 
@@ -137,7 +137,7 @@ impl Balancer {
         status["nodes"].as_array().unwrap().iter().find(|node| node["node"] == id).cloned().unwrap_or(Value::Null)
     }
 
-    /// Waits until exactly these nodes get the writes and the reads.
+    /// Waits until writes go to `primary` and reads go to exactly `readers`.
     #[track_caller]
     pub fn settle(&self, primary: &str, readers: &[&str]) {
         until(&format!("{primary} as primary and {readers:?} as readers"), || {
@@ -145,7 +145,7 @@ impl Balancer {
         });
     }
 
-    /// Waits until a text in a node's status contains `part`, and returns that status.
+    /// Waits until `field` in a node's status contains `part`, and returns that status.
     #[track_caller]
     pub fn reported(&self, id: &str, field: &str, part: &str) -> Value {
         until(&format!("{part:?} in {field} of {id}"), || {
@@ -181,7 +181,7 @@ impl Drop for Balancer {
         }
         let process = Pid::from_raw(self.process.id().cast_signed()).unwrap();
         let _ = kill_process(process, Signal::TERM);
-        // One that a failed test left paused.
+        // A failed test may have left the balancer paused.
         let worker = worker_of(self.supervisor()).and_then(|pid| Pid::from_raw(pid.cast_signed()));
         for paused in worker.into_iter().chain([process]) {
             let _ = kill_process(paused, Signal::CONT);
@@ -193,7 +193,7 @@ impl Drop for Balancer {
     }
 }
 
-/// The ports of a balancer that is a role of a node.
+/// The ports of a balancer that runs as a role of a node.
 pub struct RolePorts {
     pub rw: SocketAddr,
     pub ro: SocketAddr,
@@ -205,8 +205,8 @@ impl RolePorts {
         Self { rw: free_address(), ro: free_address(), admin: free_address() }
     }
 
-    /// The file of the balancer; `more` has lines before its sections. Its timeout is long, since a probe that a busy
-    /// machine delays would close the write connections.
+    /// The balancer's configuration file, with `more` inserted before the first section. The probe timeout is long,
+    /// because a probe that is delayed on a busy machine would otherwise close the write connections.
     pub fn file(&self, more: &str) -> String {
         let Self { rw, ro, admin } = self;
         format!(
@@ -218,8 +218,8 @@ impl RolePorts {
     }
 }
 
-/// Certificates for the key `server.key` in `directory`, as the manuals of the databases make them: `plain.crt` comes from
-/// `ca.pem` and has no extensions, which is X.509 version 1, and `own.crt` is self-signed.
+/// Creates certificates for `server.key` in `directory`, following the databases' manuals. `plain.crt` is issued by
+/// `ca.pem` and has no extensions, which makes it X.509 version 1. `own.crt` is self-signed.
 pub fn make_manual_certificates(directory: &Path) {
     for arguments in [
         "x509 -req -in server.csr -CA ca.pem -CAkey ca.key -CAcreateserial -days 2 -out plain.crt",

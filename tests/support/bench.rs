@@ -1,12 +1,12 @@
-//! What only the benches need: the cost of processes, checks whether the machine was idle, numbers and tables.
+//! Helpers for the benchmarks: resource usage, detection of a busy machine, statistics and reports.
 //!
-//! | what | where |
+//! | Purpose | Module |
 //! |---|---|
-//! | the command line | [`arguments`] |
+//! | Command-line arguments | [`arguments`] |
 //! | CPU time and memory of processes | [`cost`] |
-//! | steps that are repeated when the host was busy | [`steady`] |
-//! | medians and quantiles | [`figures`] |
-//! | the table and the JSON of a bench | [`report`] |
+//! | Repeating a step if the host was busy | [`steady`] |
+//! | Medians and quantiles | [`figures`] |
+//! | Tables and JSON output | [`report`] |
 
 pub mod arguments;
 pub mod cost;

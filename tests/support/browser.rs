@@ -1,4 +1,4 @@
-//! A headless Chromium, driven by the `WebDriver` protocol over plain HTTP.
+//! Drives a headless Chromium through the `WebDriver` protocol over plain HTTP.
 
 use std::{
     io::{BufRead, BufReader, Write as _},
@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 
 use super::ports;
 
-// The protocol's codes of keys that have no letter.
+// The protocol's codes for non-printing keys.
 const TAB: char = '\u{e004}';
 const ENTER: char = '\u{e007}';
 const SHIFT: char = '\u{e008}';
@@ -38,7 +38,7 @@ impl Browser {
         let port = ports::free_port();
         let mut command = Command::new("chromedriver");
         let profile = tempfile::tempdir().unwrap();
-        // Without it nothing tells why a browser has ended.
+        // Without this log there is no way to tell why a browser exited.
         let log = profile.path().join("driver.log");
         command.args([format!("--port={port}"), format!("--log-path={}", log.display()), "--verbose".to_owned()]);
         let driver = command.stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap();
@@ -49,7 +49,8 @@ impl Browser {
         }
         let mut browser = Self { driver, port, session: String::new(), profile };
         let directory = format!("--user-data-dir={}", browser.profile.path().display());
-        // Nothing but the page under test: no sandbox, since tests run as root, and no requests of the browser itself.
+        // The sandbox is disabled because tests run as root. The browser's own background requests are disabled too, so
+        // that it only loads the page under test.
         let arguments = [
             "--headless",
             "--no-sandbox",
@@ -97,7 +98,7 @@ impl Browser {
         self.ask("POST", "/goog/cdp/execute", &json!({ "cmd": command, "params": parameters }));
     }
 
-    /// Shows pages like this from now on.
+    /// Sets the viewport and colour scheme for subsequent pages.
     pub fn mode(&mut self, mode: Mode) {
         let scheme = if mode.dark { "dark" } else { "light" };
         let features = json!({ "features": [{ "name": "prefers-color-scheme", "value": scheme }] });
@@ -159,7 +160,7 @@ impl Browser {
         severe.map(|entry| entry["message"].as_str().unwrap_or_default().to_owned()).collect()
     }
 
-    /// Whether pages run their scripts from now on.
+    /// Enables or disables JavaScript.
     pub fn scripts(&mut self, run: bool) {
         self.tell("Emulation.setScriptExecutionDisabled", &json!({ "value": !run }));
     }
@@ -170,7 +171,7 @@ impl Browser {
         decoded(picture.as_str().unwrap())
     }
 
-    /// Saves a screenshot, for people.
+    /// Saves a screenshot for manual inspection.
     pub fn picture(&mut self, path: &Path) {
         std::fs::write(path, self.picture_bytes()).unwrap();
     }
@@ -186,7 +187,7 @@ impl Drop for Browser {
     }
 }
 
-/// The body of an answer, with the length in its head, since the driver keeps connections open.
+/// Reads a response body according to its `Content-Length`, because the driver keeps connections open.
 fn body_of(stream: &mut impl BufRead) -> Vec<u8> {
     let mut length = 0;
     loop {
@@ -203,7 +204,7 @@ fn body_of(stream: &mut impl BufRead) -> Vec<u8> {
     body
 }
 
-/// The bytes of a text in base 64.
+/// Decodes base64.
 fn decoded(text: &str) -> Vec<u8> {
     const SIGNS: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/";
     let (mut bits, mut count, mut bytes) = (0_u32, 0, Vec::new());

@@ -1,4 +1,4 @@
-//! The programs at the ends of links, workloads and balancers.
+//! Simple clients and servers for testing links, workloads and balancers.
 
 use std::{
     io::{BufRead as _, BufReader, Read as _, Write as _},
@@ -9,7 +9,7 @@ use std::{
 
 use super::{echo, hosts::PATIENCE};
 
-/// One attempt of many may take so long.
+/// The timeout for a single attempt in a retry loop.
 const ATTEMPT: Duration = Duration::from_secs(5);
 
 #[track_caller]
@@ -24,7 +24,7 @@ pub fn eventually<T>(what: &str, mut attempt: impl FnMut() -> Option<T>) -> T {
     }
 }
 
-/// Starts a server that returns what it gets, until the tests end.
+/// Starts an echo server that runs until the test process exits.
 pub fn echo_server() -> SocketAddr {
     echo::serve(TcpListener::bind("127.0.0.1:0").unwrap())
 }
@@ -61,7 +61,7 @@ pub fn until_closed(link: SocketAddr) {
     eventually(&format!("nothing listens at {link}"), || TcpStream::connect(link).err());
 }
 
-/// The number with which a web server answers.
+/// Requests `/` from a web server and parses the response body as a number.
 pub fn number_at(address: SocketAddr) -> Option<u64> {
     let mut answer = String::new();
     let request = b"GET / HTTP/1.1\r\nHost: example.org\r\nConnection: close\r\n\r\n";
@@ -69,7 +69,7 @@ pub fn number_at(address: SocketAddr) -> Option<u64> {
     answer.split_once("\r\n\r\n").filter(|(head, _)| head.contains(" 200 "))?.1.parse().ok()
 }
 
-/// The id of the database node to which a balancer leads.
+/// The id of the database node to which a balancer routes a new connection.
 pub fn database_at(address: SocketAddr) -> Option<String> {
     let mut line = String::new();
     BufReader::new(send(address, b"e")?).read_line(&mut line).ok()?;

@@ -1,4 +1,4 @@
-//! The codes of errors and problems, and the environment variables, that the product's sources write as texts.
+//! Finds the error codes, problem codes and environment variables among the string literals of the product's source.
 
 use std::{fs, path::Path};
 
@@ -6,7 +6,7 @@ use postroad_cluster::refusal::Kind;
 
 use super::source::{self, Source};
 
-/// What stands before a code whose kind is known.
+/// The source text that precedes a code and determines its kind.
 const KINDS: [(&str, Kind); 11] = [
     ("Failure::failed(", Kind::Failed),
     ("Failure::refused(", Kind::Refused),
@@ -21,10 +21,10 @@ const KINDS: [(&str, Kind); 11] = [
     ("(Kind::TimedOut,", Kind::TimedOut),
 ];
 
-/// What stands before capitals that make no code: a name in the help, a comparison, a variable of the build.
+/// Source text that precedes uppercase strings that are not codes: help placeholders, comparisons and build variables.
 const NO_CODES: [&str; 4] = ["value_name =", "==", "!=", "env!("];
 
-/// The product's Rust code without tests and comments, each file in one line.
+/// The product's Rust code without tests and comments. Each file is joined into one line.
 pub fn product(sources: &[Source]) -> Vec<String> {
     let is_product = |path: &str| ["src/", "actors/", "cluster/"].iter().any(|start| path.starts_with(start));
     let code = |file: &Source| {
@@ -34,7 +34,8 @@ pub fn product(sources: &[Source]) -> Vec<String> {
     sources.iter().filter(|file| file.is_rust() && is_product(&file.path)).map(code).collect()
 }
 
-/// Every text of capitals, with its kind where the code beside it says so. Variables begin with `POSTROAD_`.
+/// Returns every uppercase string literal, with its kind if the preceding code shows it. Environment variables start
+/// with `POSTROAD_`.
 pub fn literals(root: &Path) -> Vec<(String, Option<Kind>)> {
     let outside = fs::read_to_string(root.join("tests/contract/outside.txt")).unwrap();
     let listed = outside.lines().skip_while(|line| *line != "[no codes]").skip(1);

@@ -1,4 +1,5 @@
-//! Requests to a node's console. [`operator`] has those that need a key, and [`keyboard`] the same in a browser.
+//! Sends requests to a node's console. See [`operator`] for requests that need a key, and [`keyboard`] for the same
+//! operations in a browser.
 
 pub mod keyboard;
 pub mod operator;
@@ -12,7 +13,7 @@ use serde_json::Value;
 
 use super::wait::{PATIENCE, eventually};
 
-/// One request as bytes; status, head and body.
+/// Sends a raw HTTP request, and returns the status, headers and body of the response.
 pub fn request(console: &str, method: &str, path: &str, headers: &str) -> (u16, String, String) {
     send(console, method, path, headers, "")
 }
@@ -22,7 +23,7 @@ fn send(console: &str, method: &str, path: &str, headers: &str, body: &str) -> (
     let mut stream = TcpStream::connect(address).unwrap();
     stream.set_read_timeout(Some(PATIENCE)).unwrap();
     let host = if headers.contains("Host:") { String::new() } else { format!("Host: {address}\r\n") };
-    // In one piece: a server that refuses by the head and closes would answer a later body with a reset.
+    // Use a single write. A server that rejects the headers and closes would respond to a later body with a reset.
     let request = format!("{method} {path} HTTP/1.1\r\n{host}{headers}Connection: close\r\n\r\n{body}");
     stream.write_all(request.as_bytes()).unwrap();
     let mut answer = String::new();
@@ -32,7 +33,7 @@ fn send(console: &str, method: &str, path: &str, headers: &str, body: &str) -> (
     (status, head.to_lowercase(), body.to_owned())
 }
 
-/// The form of the page Act, as a page of `origin` sends it; status and answer.
+/// Submits the form on the Act page as if from a page at `origin`. Returns the status and the response.
 pub fn act_from(origin: &str, console: &str, form: &str) -> (u16, String) {
     let length = form.len();
     let headers =
@@ -41,7 +42,7 @@ pub fn act_from(origin: &str, console: &str, form: &str) -> (u16, String) {
     (status, format!("{head}\n{body}"))
 }
 
-/// The form of the page Act, as the console's own page sends it.
+/// Submits the form on the Act page from the console's own origin.
 pub fn act(console: &str, form: &str) -> (u16, String) {
     act_from(console, console, form)
 }
@@ -53,7 +54,7 @@ pub fn json(console: &str, path: &str) -> Value {
     value
 }
 
-/// Waits until the console has a report of every node.
+/// Waits until the console has received a report from every node.
 pub fn all_are_heard(console: &str) {
     eventually("every node is heard", || {
         let overview = json(console, "/");

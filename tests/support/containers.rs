@@ -1,5 +1,5 @@
-//! Web servers of the three kinds on a bed of engines, as the tests and the benchmark use them. Commands and clients
-//! are on host 0, and replicas on the other two.
+//! Web servers of the three container workload kinds, running on an `EngineBed`. The tests and the benchmark share
+//! them. Commands and clients run on host 0, and replicas run on the other two hosts.
 
 use std::{fs, panic::resume_unwind, thread, time::Duration};
 
@@ -15,7 +15,7 @@ pub const FRONT: usize = 0;
 pub const PRIMARY: usize = 1;
 pub const BACKUP: usize = 2;
 
-/// A password in every Compose file, which no command may show.
+/// A password that appears in every Compose file and that no command may print.
 pub const PASSWORD: &str = "correct-horse";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -25,7 +25,7 @@ pub enum Kind {
     Compose,
 }
 
-/// A workload whose port 80 is reached at `port` of host 0.
+/// A workload whose port 80 is published on `port` of host 0.
 #[derive(Clone, Copy, Debug)]
 pub struct ContainerSite {
     pub name: &'static str,
@@ -39,7 +39,7 @@ pub const SITES: [ContainerSite; 3] = [
     ContainerSite { name: "shop", kind: Kind::Compose, port: 8003 },
 ];
 
-/// Does something with each item, side by side. All have ended before the first panic goes on.
+/// Runs `work` on all items concurrently. Waits for all threads before it propagates the first panic.
 pub fn side_by_side<T: Sync, R: Send>(items: &[T], work: impl Fn(&T) -> R + Sync) -> Vec<R> {
     let ended: Vec<_> = thread::scope(|scope| {
         let threads: Vec<_> = items.iter().map(|item| scope.spawn(|| work(item))).collect();
@@ -59,7 +59,7 @@ impl ContainerSite {
         said
     }
 
-    /// The flags of `add` and `adopt` that say where it runs and how it is reached.
+    /// The flags for `add` and `adopt` that set where the workload runs and how it is reached.
     pub fn placement(self) -> String {
         let kind = match self.kind {
             Kind::Container => "",
@@ -69,7 +69,8 @@ impl ContainerSite {
         format!("--on fra-1 --on par-1 --port 80 --from ams-1=127.0.0.1:{} --prove-after 1 {kind}", self.port)
     }
 
-    /// The flag that has it run an image. A project has a second service, a fixed name and a published port.
+    /// The flag that makes the workload run `image`. A Compose project also gets a second service, a fixed container
+    /// name and a published port.
     pub fn source(self, bed: &EngineBed, image: &str) -> String {
         if self.kind != Kind::Compose {
             return format!("--image {image}");
@@ -94,7 +95,7 @@ impl ContainerSite {
         format!("--compose {}", path.display())
     }
 
-    /// Starts it from `web:1` on the primary, as its owner would without Postroad.
+    /// Starts the server from `web:1` on the primary, the way a user would without Postroad.
     pub fn run_original(self, bed: &EngineBed) {
         bed.engine(PRIMARY).run(&match self.source(bed, "web:1").strip_prefix("--compose ") {
             Some(file) => format!("docker-compose --file {file} up --detach --pull never"),
@@ -102,13 +103,13 @@ impl ContainerSite {
         });
     }
 
-    /// What the primary's engine says of the original's web server.
+    /// Inspects the original web server container on the primary.
     pub fn original(self, bed: &EngineBed) -> Value {
         let suffix = if self.kind == Kind::Compose { "-web" } else { "" };
         bed.engine(PRIMARY).inspect(&format!("{}{suffix}", self.name))
     }
 
-    /// The containers that Postroad has created for it, in whatever state.
+    /// The containers that Postroad has created for the workload, in any state.
     pub fn containers(self, engine: &Engine) -> Vec<Value> {
         engine.containers().into_iter().filter(|it| it["Labels"]["postroad.workload"] == self.name).collect()
     }
@@ -117,7 +118,7 @@ impl ContainerSite {
         bed.hosts.networks().on(FRONT, move || get(self.port, path))
     }
 
-    /// The epoch of the replica that answers. An original has none.
+    /// The epoch of the replica that responds. An original container has no epoch.
     pub fn epoch(self, bed: &EngineBed) -> Option<u64> {
         self.get(bed, "/epoch").ok()?.trim().parse().ok()
     }
@@ -127,7 +128,7 @@ impl ContainerSite {
         bed.eventually(&format!("{} answers {page}", self.name), || self.get(bed, "/").as_deref() == Ok(page));
     }
 
-    /// Waits for a status, and returns it.
+    /// Waits until the workload's status satisfies `holds`, and returns the status.
     #[track_caller]
     pub fn until(self, bed: &EngineBed, what: &str, holds: impl Fn(&Value) -> bool) -> Value {
         let mut status = Value::Null;
@@ -143,7 +144,8 @@ impl ContainerSite {
         status
     }
 
-    /// Waits until it runs, every relay votes and the other host could take it over. Returns the host that runs it.
+    /// Waits until the workload is running, every relay votes and the other host could take over. Returns the host that
+    /// runs the workload.
     #[track_caller]
     pub fn settled(self, bed: &EngineBed) -> usize {
         let status = self.until(bed, "runs and has a standby", |status| {
@@ -154,7 +156,7 @@ impl ContainerSite {
         bed.host_of(status["copies"][0]["node"].as_str().unwrap())
     }
 
-    /// Does something while a client asks ten times a second. Returns the number of requests, and those that were lost.
+    /// Runs `work` while a client sends ten requests per second. Returns the request count and the failed requests.
     pub fn under_load(self, bed: &EngineBed, work: impl FnOnce()) -> (usize, Vec<String>) {
         let client = Client::start(bed.hosts.networks(), FRONT, self.port);
         work();

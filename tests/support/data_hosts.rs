@@ -1,4 +1,4 @@
-//! Three hosts that run processes, on each of which `/srv` is another directory of this machine.
+//! Three hosts that run process workloads. On each host, `/srv` is backed by a different directory of this machine.
 
 use std::{
     collections::BTreeMap,
@@ -27,19 +27,19 @@ pub struct DataHosts {
 }
 
 impl DataHosts {
-    /// Nothing where this machine does not allow it. No host has [`DATA`] yet.
+    /// Starts the cluster, or returns `None` if this machine does not support it. No host has [`DATA`] yet.
     pub fn start() -> Option<Self> {
         Self::start_with(NAMES.len())
     }
 
-    /// The same with another number of hosts.
+    /// Like [`Self::start`], with `count` hosts.
     pub fn start_with(count: usize) -> Option<Self> {
         let mut this = Self::without_nodes(count)?;
         this.bed.start_fleet();
         Some(this)
     }
 
-    /// Hosts that are up, for a test that prepares them before it calls `bed.start_fleet`.
+    /// Boots the hosts without starting nodes, so that a test can prepare them before it calls `bed.start_fleet`.
     pub fn without_nodes(count: usize) -> Option<Self> {
         let at_boot = Some("mkdir -p srv; mount --bind srv /srv");
         let setup = Setup { product: Product::None, at_boot, ..Setup::default() };
@@ -50,12 +50,12 @@ impl DataHosts {
         &self.bed.hosts
     }
 
-    /// How the test reaches the host's [`DATA`], also while the host is off.
+    /// The path at which the test can access the host's [`DATA`], even while the host is off.
     pub fn data(&self, host: usize) -> PathBuf {
         self.bed.engine(host).path(DATA.trim_start_matches('/'))
     }
 
-    /// Creates the host's [`DATA`], in which everybody may write.
+    /// Creates the host's [`DATA`] as a world-writable directory.
     pub fn create_data(&self, host: usize) -> PathBuf {
         let path = self.data(host);
         fs::create_dir(&path).unwrap();
@@ -73,7 +73,7 @@ impl DataHosts {
         format!("/srv/{name}")
     }
 
-    /// The host falls silent, and its node, keepers and replicas end at once. Its files stay, synced or not.
+    /// Disconnects the host and immediately kills its node, keepers and replicas. Its files survive, synced or not.
     pub fn kill(&mut self, host: usize) {
         self.bed.power_off(host);
     }
@@ -84,17 +84,17 @@ impl DataHosts {
         self.bed.hosts.start(host);
     }
 
-    /// Removes the host's [`DATA`] with all that is in it. The node's own directory stays.
+    /// Removes the host's [`DATA`] recursively. The node's own data directory is kept.
     pub fn wipe(&self, host: usize) {
         fs::remove_dir_all(self.data(host)).unwrap();
     }
 }
 
-/// The name and the text of each file in a directory.
+/// The name and contents of each file in a directory.
 pub fn texts(directory: &Path) -> BTreeMap<String, String> {
     let mut texts = BTreeMap::new();
     for entry in fs::read_dir(directory).unwrap().flatten() {
-        // A copy may remove the file meanwhile.
+        // A copy in progress may remove the file concurrently.
         if let Ok(text) = fs::read_to_string(entry.path()) {
             texts.insert(entry.file_name().into_string().unwrap(), text);
         }
@@ -102,7 +102,7 @@ pub fn texts(directory: &Path) -> BTreeMap<String, String> {
     texts
 }
 
-/// Waits until `workload restore` lists a moment of this kind, and returns the id of the oldest.
+/// Waits until `workload restore` lists a restore point of this kind, and returns the id of the oldest.
 #[track_caller]
 pub fn await_moment(hosts: &Hosts, workload: &str, kind: &str) -> String {
     let find = |list: &Value| {
@@ -112,7 +112,7 @@ pub fn await_moment(hosts: &Hosts, workload: &str, kind: &str) -> String {
     find(&hosts.until(0, &format!("workload restore {workload}"), |list| find(list).is_some())).unwrap()
 }
 
-/// The problem with this code in the answer of `status`.
+/// Finds the problem with this code in the output of `status`.
 pub fn problem<'a>(status: &'a Value, code: &str) -> Option<&'a Value> {
     status["problems"].as_array()?.iter().find(|problem| problem["code"] == code)
 }

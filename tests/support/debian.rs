@@ -1,4 +1,4 @@
-//! Roots of Debian with chosen packages, from which images are made without a registry.
+//! Builds Debian root file systems with selected packages, so that tests can create images without a registry.
 
 use std::{
     fs::{self, File},
@@ -8,15 +8,15 @@ use std::{
 
 use super::paths;
 
-/// Enough for fetching a root on a slow day.
+/// Long enough to download a root file system over a slow connection.
 const SECONDS_MAX: &str = "900";
 
-/// A minimal Debian of this machine's release, from this machine's sources, as an archive that is kept between runs.
+/// Builds a minimal Debian with this machine's release and APT sources. The archive is cached between runs.
 pub fn debian_root(included: &str) -> PathBuf {
     let cache = paths::cache();
     let suite = run(". /etc/os-release; echo $VERSION_CODENAME");
     let archive = cache.join(format!("debian-{suite}-{included}.tar"));
-    // Several tests may want the same root at once.
+    // Several tests may need the same archive concurrently.
     let turn = File::create(archive.with_extension("lock")).unwrap();
     turn.lock().unwrap();
     if !archive.exists() {
@@ -30,7 +30,7 @@ pub fn debian_root(included: &str) -> PathBuf {
     archive
 }
 
-/// Runs lines of a shell in the cache, and returns their output.
+/// Runs a shell script in the cache directory and returns its output.
 fn run(script: &str) -> String {
     let mut command = Command::new("timeout");
     command.args([SECONDS_MAX, "bash", "-ec", script]).current_dir(paths::cache());

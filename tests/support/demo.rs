@@ -1,4 +1,4 @@
-//! The demonstration: as the running cluster that the tests of the console share, and as a command under test.
+//! Runs `postroad demo`, either as the cluster that the console tests share or as the command under test.
 
 use std::{
     fs,
@@ -15,18 +15,18 @@ use serde_json::Value;
 
 use super::{paths, wait::PATIENCE};
 
-/// A running demonstration. It stops when this is dropped.
+/// A running demo. It is stopped on drop.
 pub struct DemoFleet {
     process: Child,
     /// The console of the first control node, as `http://127.0.0.1:PORT`.
     pub console: String,
-    /// The same with the key, as the demonstration prints it.
+    /// The console URL including the key, as the demo prints it.
     pub operator_url: String,
     pub directory: PathBuf,
 }
 
 impl DemoFleet {
-    /// Starts it; the relay in use is killed this many times first.
+    /// Starts the demo, which first kills the active relay `deaths` times.
     pub fn start(deaths: u32) -> Self {
         let arguments = "demo --act --transfer-mib 1 --flows 8 --drains 0 --reloads 0 --blocks 0 --deaths".split(' ');
         let deaths = deaths.to_string();
@@ -55,7 +55,7 @@ impl DemoFleet {
         Self { process, console: console.to_owned(), operator_url, directory: directory.expect("it says where it is") }
     }
 
-    /// The demonstration itself, which restarts nodes that have ended.
+    /// The demo process itself, which restarts nodes that have exited.
     pub fn pid(&self) -> Pid {
         Pid::from_raw(self.process.id().cast_signed()).unwrap()
     }
@@ -70,7 +70,7 @@ impl DemoFleet {
         let own = |entry: &Path| {
             let line = fs::read(entry.join("cmdline")).ok()?;
             let line = String::from_utf8_lossy(&line).into_owned();
-            // The path makes it a process of this fleet and of no other.
+            // The path ensures that the process belongs to this demo and not to another.
             (line.contains(config.to_str()?) && line.ends_with("node\0")).then_some(())?;
             (line.split('\0').nth(1) != Some("worker")).then_some(())?;
             Pid::from_raw(entry.file_name()?.to_str()?.parse().ok()?)
@@ -78,7 +78,7 @@ impl DemoFleet {
         fs::read_dir("/proc").unwrap().find_map(|entry| own(&entry.ok()?.path()))
     }
 
-    /// The console of a node, by its configuration.
+    /// The URL of a node's console, read from its configuration.
     pub fn console_of(&self, node: &str) -> String {
         let text = fs::read_to_string(self.directory.join(format!("{node}.toml"))).unwrap();
         let (_, console) = text.split_once("[console]").unwrap();
@@ -98,7 +98,7 @@ impl DemoFleet {
         serde_json::from_str(&text).unwrap_or_else(|error| panic!("{arguments:?}: {error}: {text}"))
     }
 
-    /// A token for acting from a node's console.
+    /// Creates a token that allows operations from a node's console.
     pub fn token(&self, node: &str, name: &str, role: &str) -> String {
         let made = self.run(node, &["console", "--make-token", name, "--role", role]);
         made["data"]["token"].as_str().unwrap_or_else(|| panic!("{made}")).to_owned()
@@ -119,14 +119,14 @@ impl Drop for DemoFleet {
     }
 }
 
-/// The demonstration with its directory in `temporary`, small enough for a build without optimizations.
+/// A demo command that keeps its directory in `temporary`. The load is small enough for an unoptimized build.
 pub fn demo(temporary: &Path, arguments: &[&str]) -> Command {
     let mut command = Command::new(paths::program());
     command.args(["demo", "--transfer-mib", "4", "--flows", "5"]).args(arguments).env("TMPDIR", temporary);
     command
 }
 
-/// Processes whose command line names `temporary`: their place in /proc, and that line.
+/// Returns the `/proc` directory and command line of each process whose command line contains `temporary`.
 pub fn processes(temporary: &Path) -> Vec<(PathBuf, String)> {
     let name = temporary.display().to_string();
     let all = fs::read_dir("/proc").unwrap().flatten().map(|entry| entry.path());
@@ -135,7 +135,7 @@ pub fn processes(temporary: &Path) -> Vec<(PathBuf, String)> {
     lines.filter(|(_, line)| line.contains(&name)).collect()
 }
 
-/// Waits until no process of the demonstration is left.
+/// Waits until all processes of the demo have exited.
 pub fn assert_all_gone(temporary: &Path) {
     let until = Instant::now() + Duration::from_mins(1);
     while !processes(temporary).is_empty() {

@@ -1,5 +1,5 @@
-//! One update of a web server with three replicas, while a client asks it ten times a second. The tests and the
-//! benchmark share it.
+//! Rolls out a new version of a web server with three replicas, while a client sends ten requests per second. The tests
+//! and the benchmark share this scenario.
 
 use std::{
     collections::BTreeSet,
@@ -27,9 +27,9 @@ use super::{
 /// The first three hosts are control nodes, and the last three run the replicas.
 const HOSTS: [&str; 5] = ["ams-1", "fra-1", "web-1", "web-2", "web-3"];
 const LEADER: usize = 0;
-/// The host of the ingress, the client and the commands. It is a control node that does not lead.
+/// The host that runs the ingress, the client and the commands. It is a control node but not the leader.
 const FRONT: usize = 1;
-/// A host that is neither a control node nor an operator's.
+/// A host that is not a control node and is not used by the operator.
 const MEMBER: usize = 4;
 
 /// The port of the ingress.
@@ -37,8 +37,8 @@ const INGRESS: u16 = 8000;
 
 const ASK_EVERY: Duration = Duration::from_millis(100);
 
-/// It notes its start, the beginning of its defect, and each request that it answers wrongly. Replicas outlive their
-/// nodes, so it exits once the test's directory is gone.
+/// The web server. It records when it starts, when its defect begins, and each request to which it returns an error.
+/// Replicas outlive their nodes, so it exits when the test's directory is removed.
 const SERVER: &str = "#!/usr/bin/python3
 import http.server, os, sys, threading, time
 VERSION, AFTER = os.environ['VERSION'], int(os.environ.get('AFTER', 0))
@@ -81,11 +81,11 @@ http.server.ThreadingHTTPServer(('127.0.0.1', 8080), Replica).serve_forever()
 /// What the new version does.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Version {
-    /// It exits at once.
+    /// Exits immediately.
     Crash,
-    /// It answers well at first, and later with status 500.
+    /// Responds normally at first, and later with status 500.
     Unhealthy,
-    /// It accepts connections and never answers.
+    /// Accepts connections but never responds.
     Hang,
     Good,
 }
@@ -94,29 +94,29 @@ pub enum Version {
 pub struct Case {
     pub version: Version,
     pub kills_leader: bool,
-    /// The seconds after which an unhealthy version turns so.
+    /// The number of seconds after which the unhealthy version starts to fail.
     pub unhealthy_after: u32,
-    /// Flags of the update, in place of the defaults.
+    /// Flags for the update command that override the defaults.
     pub flags: &'static str,
 }
 
-/// What the client, the command and the replicas have seen of an update.
+/// What the client, the command and the replicas observed during an update.
 #[derive(Debug)]
 pub struct Deploy {
     pub case: Case,
     pub command: CommandOutput,
     pub requests: usize,
-    /// How many requests the new version has answered well. A proof without any says little.
+    /// The number of requests that the new version served successfully. Proving a revision without any means little.
     pub answered_by_new: usize,
-    /// The paths of the requests that failed, each with what came instead of an answer.
+    /// The path and the error of each failed request.
     pub lost: Vec<(String, String)>,
-    /// The paths that the new version has answered wrongly.
+    /// The paths for which the new version returned an error.
     wrong: BTreeSet<String>,
     /// How many hosts have ever started the new version.
     pub hosts_reached: usize,
-    /// The versions that answered after the command had ended.
+    /// The versions that responded after the command finished.
     serving: BTreeSet<String>,
-    /// When the new version's defect began, in milliseconds since 1970.
+    /// When the new version's defect began, in milliseconds since the Unix epoch (1970).
     defect_at: Option<u64>,
 }
 
@@ -137,8 +137,8 @@ impl fmt::Display for Case {
     }
 }
 
-/// Runs every version with and without the leader's death, side by side. `hang_flags` are for the version that hangs.
-/// Returns nothing where hosts cannot have networks of their own.
+/// Runs every version concurrently, with and without killing the leader. `hang_flags` apply to the version that hangs.
+/// Returns `None` if network namespaces are unavailable.
 pub fn all(hang_flags: &'static str) -> Option<Vec<Deploy>> {
     let cases = [Version::Crash, Version::Unhealthy, Version::Hang, Version::Good].into_iter().flat_map(|version| {
         let flags = if version == Version::Hang { hang_flags } else { "" };
@@ -146,12 +146,12 @@ pub fn all(hang_flags: &'static str) -> Option<Vec<Deploy>> {
     });
     let start = |case: Case| thread::Builder::new().name(case.to_string()).spawn(move || case.run()).unwrap();
     let threads: Vec<_> = cases.map(start).collect();
-    // All have ended, and removed their networks, before the first panic goes on.
+    // Wait until all threads have finished and removed their networks before propagating the first panic.
     let ended: Vec<_> = threads.into_iter().map(JoinHandle::join).collect();
     ended.into_iter().map(|result| result.unwrap_or_else(|panic| resume_unwind(panic))).collect()
 }
 
-/// A cluster whose workload `api` runs a proven revision, with the default times.
+/// A cluster whose workload `api` runs a proven revision, with the default timing settings.
 fn serving_cluster() -> Option<Hosts> {
     let mut hosts = cluster_on(Hosts::apart(HOSTS.len())?, SERVER);
     (FRONT..HOSTS.len()).for_each(|host| hosts.configure(host, "[workload]\nrun = \"on\"\n"));
@@ -186,7 +186,7 @@ fn serving_cluster() -> Option<Hosts> {
 }
 
 impl Case {
-    /// Returns nothing where hosts cannot have networks of their own.
+    /// Returns `None` if network namespaces are unavailable.
     pub fn run(self) -> Option<Deploy> {
         let mut hosts = serving_cluster()?;
         let version = self.version.as_str();
@@ -198,7 +198,7 @@ impl Case {
         );
         let running = hosts.begin(FRONT, &line);
         if self.kills_leader {
-            // For a bad version the worst moment is that at which a node has a failure to report.
+            // For a bad version, the worst time to lose the leader is when a node has a failure to report.
             let moment = if self.version == Version::Good { &started } else { &defect };
             let deadline = Instant::now() + 2 * PATIENCE + Duration::from_secs(self.unhealthy_after.into());
             while !moment.exists() && Instant::now() < deadline {
@@ -237,7 +237,7 @@ impl Deploy {
         &self.command.json["data"]["rollout"]
     }
 
-    /// Asserts what an operator is promised. The times are the benchmark's subject.
+    /// Asserts the guarantees that operators rely on. Timing is left to the benchmark.
     #[track_caller]
     pub fn check(&self) {
         let Self { case, command, .. } = self;
@@ -259,8 +259,8 @@ impl Deploy {
         }
     }
 
-    /// The seconds from the defect to the failed check, and from that check to the start and to the end of the
-    /// rollback. A good version has none of them.
+    /// Returns three durations in seconds: from the defect to the failed check, from that check to the start of the
+    /// rollback, and from that check to the end of the rollback. Returns `None` for a good version.
     pub fn seconds_of_rollback(&self) -> Option<[f64; 3]> {
         let rollout = self.rollout();
         let failed = rollout["error"]["at"].as_u64()?;
@@ -279,7 +279,7 @@ impl Deploy {
     }
 }
 
-/// The body of a good answer from a port of this host, or what came instead.
+/// Sends a GET request to a local port. Returns the body of a successful response, or a description of the failure.
 pub fn get(port: u16, path: &str) -> Result<String, String> {
     let exchange = || {
         let mut tcp = TcpStream::connect(("127.0.0.1", port))?;
@@ -295,10 +295,10 @@ pub fn get(port: u16, path: &str) -> Result<String, String> {
     }
 }
 
-/// A request's path, and what [`get`] made of it.
+/// A request's path and the result of [`get`].
 pub type Exchange = (String, Result<String, String>);
 
-/// Begins a request ten times a second, whether or not the earlier ones were answered.
+/// Starts ten requests per second, without waiting for earlier responses.
 pub struct Client {
     is_over: Arc<AtomicBool>,
     thread: Option<JoinHandle<Vec<Exchange>>>,

@@ -1,4 +1,4 @@
-//! A target that sends back what it gets, and connections to it.
+//! An echo server to use as a link target, and helpers to connect to it.
 
 use std::{
     io::{self, Read as _, Write as _},
@@ -8,7 +8,7 @@ use std::{
 
 use super::{hosts::PATIENCE, wait::eventually};
 
-/// Serves until the process ends, and returns where.
+/// Serves until the process exits, and returns the listening address.
 pub fn serve(listener: TcpListener) -> SocketAddr {
     let address = listener.local_addr().unwrap();
     thread::spawn(move || {
@@ -19,7 +19,7 @@ pub fn serve(listener: TcpListener) -> SocketAddr {
     address
 }
 
-/// A new connection that has reached the target of a link.
+/// Opens a connection through a link, retrying until it reaches the target.
 #[track_caller]
 pub fn open(address: SocketAddr) -> TcpStream {
     let mut opened = None;
@@ -30,7 +30,7 @@ pub fn open(address: SocketAddr) -> TcpStream {
     opened.unwrap()
 }
 
-/// Whether a word comes back. A connection that neither answers nor ends fails the test.
+/// Whether a short message is echoed. The test fails if the connection neither responds nor closes.
 #[track_caller]
 pub fn works(mut tcp: &TcpStream) -> bool {
     let mut word = [0; 4];

@@ -1,7 +1,8 @@
-//! A test bed for containers: hosts on one switch, each with a container engine and a node beside it.
+//! A test environment for containers: hosts on one switch, each with a container engine and a node.
 //!
-//! A host has its own network, `/run` and cgroups, and no route out. So beds share nothing, and no test can pull from
-//! an outside registry. With `POSTROAD_KEEP_BED=MINUTES`, a bed stays up after its test, for a trial by hand.
+//! Each host has its own network, `/run` and cgroups, and no route to the outside. Environments therefore share
+//! nothing, and no test can pull from an external registry. With `POSTROAD_KEEP_BED=MINUTES`, an environment stays up
+//! after its test so that you can experiment with it.
 
 pub mod engine;
 pub mod image;
@@ -28,20 +29,20 @@ use super::{
     workloads::NAMES,
 };
 
-/// The hosts. All that runs on them ends when this is dropped, and also when the test is killed.
+/// A set of hosts. Everything that runs on them is stopped when this is dropped, or when the test is killed.
 pub struct EngineBed {
-    /// Before `hosts`, which has the networks and the directory that the engines use until they are dropped.
+    /// Declared before `hosts`, because the engines use its networks and its directory until they are dropped.
     engines: Vec<Engine>,
     pub hosts: Hosts,
 }
 
 impl EngineBed {
-    /// Hosts with a running Docker engine each, and no node yet. Nothing where this machine does not allow it.
+    /// Boots hosts that each run Docker but no node yet. Returns `None` if this machine does not support it.
     pub fn new(count: usize) -> Option<Self> {
         Self::with(&vec![Setup::default(); count])
     }
 
-    /// The same, with a setup for each host.
+    /// Like [`Self::new`], with a separate setup for each host.
     pub fn with(setups: &[Setup]) -> Option<Self> {
         programs::find(&["busybox", "containerd", "docker", "dockerd", "findmnt", "iptables", "runc", "unshare"])?;
         if setups.iter().any(|setup| setup.product == Product::Podman) {
@@ -80,8 +81,8 @@ impl EngineBed {
         self.hosts.until(0, "node list", |list| alive(list) == self.engines.len());
     }
 
-    /// Has the host's node run workloads on the host's engine, from its next start on. `more` continues the table
-    /// `[workload]`, and may begin other tables.
+    /// Configures the host's node to run workloads on the host's engine, effective from its next start. `more` is
+    /// appended to the `[workload]` table and may start other tables.
     pub fn configure(&self, host: usize, more: &str) {
         let engine = self.engine(host);
         let mut text = "[workload]\nrun = \"on\"\n".to_owned();
@@ -104,7 +105,7 @@ impl EngineBed {
         (0..self.engines.len()).find(|host| node_name(*host) == node).unwrap_or_else(|| panic!("no host is {node:?}"))
     }
 
-    /// Does something for all hosts at once.
+    /// Runs `work` for all hosts concurrently.
     pub fn each(&self, work: impl Fn(&Engine) + Sync) {
         thread::scope(|scope| {
             for engine in &self.engines {
@@ -113,7 +114,7 @@ impl EngineBed {
         });
     }
 
-    /// Puts an image into every engine.
+    /// Loads an image into every engine.
     pub fn load(&self, image: &Image) {
         self.each(|engine| {
             if engine.product() != Product::None {
@@ -122,12 +123,13 @@ impl EngineBed {
         });
     }
 
-    /// Pulls the host's cable, or plugs it in again.
+    /// Unplugs or reconnects the host's network cable.
     pub fn plug(&self, host: usize, is_plugged: bool) {
         self.hosts.networks().plug(host, is_plugged);
     }
 
-    /// The host loses power: it falls silent, and its node, keepers, engine and containers end. Its disk stays.
+    /// Simulates a power loss. The host becomes unreachable, and its node, keepers, engine and containers are killed.
+    /// Its disk is preserved.
     pub fn power_off(&mut self, host: usize) {
         self.plug(host, false);
         self.engine(host).power_off();
@@ -142,14 +144,14 @@ impl EngineBed {
         self.plug(host, true);
     }
 
-    /// A loss of power, after which the engine and then the node start again.
+    /// Simulates a power loss, and then restarts the engine followed by the node.
     pub fn reboot(&mut self, host: usize) {
         self.power_off(host);
         self.power_on(host);
         self.hosts.start(host);
     }
 
-    /// Waits for a condition. A failure shows the ends of the logs of all nodes and engines.
+    /// Waits for a condition. On failure, it prints the last log lines of all nodes and engines.
     #[track_caller]
     pub fn eventually(&self, what: &str, mut holds: impl FnMut() -> bool) {
         let deadline = Instant::now() + 2 * PATIENCE;
@@ -159,7 +161,7 @@ impl EngineBed {
         }
     }
 
-    /// The ends of the logs of all nodes and engines.
+    /// The last log lines of all nodes and engines.
     pub fn logs(&self) -> String {
         let of_host = |host| {
             let (node, engine) = (last_lines(&self.hosts.log(host), 30), last_lines(&self.engine(host).log(), 8));
@@ -168,7 +170,7 @@ impl EngineBed {
         (0..self.engines.len()).map(of_host).collect()
     }
 
-    /// Tells a person how to enter the hosts, and waits until they are done or the time is over.
+    /// Prints how to enter the hosts, and waits until the developer is done or `time` has passed.
     fn keep(&self, time: Duration) {
         let marker = self.hosts.path("keep");
         fs::write(&marker, "").unwrap();
@@ -180,7 +182,7 @@ impl EngineBed {
             writeln!(text, "  {} bash    # {name}, {address}, log in {}", enter.display(), log.display()).unwrap();
         }
         writeln!(text, "It ends in {} minutes, or after: rm {}", time.as_secs() / 60, marker.display()).unwrap();
-        // The harness hides what a test prints with `eprintln!`.
+        // The test harness captures `eprintln!`, so write to stderr directly.
         std::io::stderr().write_all(text.as_bytes()).unwrap();
         let began = Instant::now();
         while marker.exists() && began.elapsed() < time {

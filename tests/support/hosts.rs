@@ -1,5 +1,5 @@
-//! Hosts of a cluster, each a process of the real program with a data directory of its own: all on loopback, or each in
-//! a network of its own.
+//! Runs a cluster of real `postroad` processes, each with its own data directory. The hosts either share the loopback
+//! interface or each have their own network namespace.
 
 use std::{
     fs,
@@ -23,18 +23,18 @@ use super::{
     skip::skip,
 };
 
-/// The timeout of everything, even on a loaded machine.
+/// The timeout for every wait. It is long enough for a loaded machine.
 pub const PATIENCE: Duration = Duration::from_secs(40);
 
-/// Hosts of one cluster, and their processes, which stop when this is dropped.
+/// The hosts of one cluster. Their processes are stopped on drop.
 pub struct Hosts {
     directory: tempfile::TempDir,
     networks: Option<Namespaces>,
-    /// The addresses that nodes use in place of their hosts' usual ones.
+    /// The addresses that nodes use instead of their hosts' default addresses.
     pub ips: Vec<IpAddr>,
-    /// The program that is installed on each host.
+    /// The binary that is installed on each host.
     pub programs: Vec<PathBuf>,
-    /// For each host a program that runs its arguments there, if a host is more than its network.
+    /// For each host, a wrapper that runs its arguments on that host. Used if a host is more than a network namespace.
     pub launchers: Vec<PathBuf>,
     pub ports: Vec<u16>,
     pub nodes: Vec<Option<Child>>,
@@ -62,7 +62,7 @@ impl CommandOutput {
     }
 }
 
-/// A command that has not ended yet.
+/// A command that is still running.
 pub struct RunningCommand {
     child: Child,
     errors: tempfile::NamedTempFile,
@@ -93,7 +93,7 @@ impl Hosts {
         Self { directory, networks: None, ips: Vec::new(), programs, launchers: Vec::new(), ports, nodes }
     }
 
-    /// Hosts with a network each; nothing where this process may not make any.
+    /// Creates hosts with one network namespace each. Returns `None` if this process may not create namespaces.
     pub fn apart(count: usize) -> Option<Self> {
         let mut hosts = Self::new(count);
         hosts.networks = Some(Networks::make(count)?);
@@ -109,7 +109,7 @@ impl Hosts {
         self.directory.path().join(name)
     }
 
-    /// Gives a host a configuration of its own.
+    /// Writes a host's configuration file.
     pub fn configure(&self, host: usize, text: &str) {
         fs::write(self.path(&format!("postroad-{host}.toml")), text).unwrap();
     }
@@ -123,7 +123,7 @@ impl Hosts {
         self.ips.get(host).copied().unwrap_or(usual.into())
     }
 
-    /// The program on one host, with nothing of this machine's environment.
+    /// Builds a `postroad` command for a host, without inheriting this machine's environment.
     pub fn command(&self, host: usize, arguments: &[&str]) -> Command {
         let program = self.programs[host].to_str().unwrap();
         let mut command = match self.launchers.get(host) {
@@ -148,7 +148,7 @@ impl Hosts {
         command
     }
 
-    /// Runs a command on a host. Variables before it are for it alone, as in a shell.
+    /// Runs a command on a host. Leading variable assignments apply only to this command, as in a shell.
     pub fn say(&self, host: usize, line: &str) -> CommandOutput {
         let is_variable = |word: &&str| word.starts_with("POSTROAD_");
         let (variables, words): (Vec<&str>, Vec<&str>) = line.split_whitespace().partition(is_variable);
@@ -161,7 +161,7 @@ impl Hosts {
         CommandOutput { exit: output.status.code().unwrap_or(-1), json, text }
     }
 
-    /// Starts a command on a host, and does not wait for it. The line must make it end, as by `--timeout`.
+    /// Starts a command on a host without waiting for it. The command must terminate, for example through `--timeout`.
     pub fn begin(&self, host: usize, line: &str) -> RunningCommand {
         let arguments: Vec<&str> = ["--json"].into_iter().chain(line.split_whitespace()).collect();
         let errors = tempfile::NamedTempFile::new().unwrap();
@@ -170,8 +170,8 @@ impl Hosts {
         RunningCommand { child, errors }
     }
 
-    /// Repeats the command until it answers and its output satisfies `wanted`. A status of a cluster with a problem is
-    /// an answer too.
+    /// Repeats the command until it returns data that satisfies `wanted`. The status of a cluster that has a problem
+    /// also counts as data.
     #[track_caller]
     pub fn until(&self, host: usize, line: &str, wanted: impl Fn(&Value) -> bool) -> Value {
         let started = Instant::now();
@@ -182,7 +182,7 @@ impl Hosts {
                 return said.json["data"].clone();
             }
             assert!(Instant::now() < deadline, "{line} on {host}: {} {}\n{}", said.json, said.text, self.log(host));
-            // Each try starts a process, so long waits would otherwise use much of the CPU time of the tests.
+            // Back off, because each attempt starts a process and long waits would use much of the tests' CPU time.
             std::thread::sleep((started.elapsed() / 10).clamp(Duration::from_millis(100), Duration::from_millis(300)));
         }
     }
@@ -196,8 +196,8 @@ impl Hosts {
         self.run(host, command);
     }
 
-    /// Starts a node whose clocks that count from the host's boot are ahead, as after so long a stop. False if this
-    /// machine does not allow that.
+    /// Starts a node with its boot-time and monotonic clocks advanced by `off`, as if it had been stopped for that
+    /// long. Returns false if this machine does not support time namespaces.
     pub fn start_after(&mut self, host: usize, off: Duration) -> bool {
         const UNSHARE: &str = "/usr/bin/unshare";
         let seconds = off.as_secs().to_string();
@@ -215,7 +215,7 @@ impl Hosts {
         true
     }
 
-    /// Starts a node by a command of its own.
+    /// Starts a node with a custom command.
     pub fn run(&mut self, host: usize, mut command: Command) {
         let log = fs::OpenOptions::new().create(true).append(true).open(self.path(&format!("log-{host}"))).unwrap();
         let child = command.stdout(log.try_clone().unwrap()).stderr(log).spawn().unwrap();
@@ -227,14 +227,14 @@ impl Hosts {
         Pid::from_child(self.nodes[host].as_ref().unwrap())
     }
 
-    /// The process that does the node's work now.
+    /// The node's current worker process.
     #[track_caller]
     pub fn worker(&self, host: usize) -> Pid {
         let worker = worker_of(self.nodes[host].as_ref().unwrap().id());
         Pid::from_raw(worker.unwrap_or_else(|| panic!("no worker: {}", self.log(host))).cast_signed()).unwrap()
     }
 
-    /// Sends a signal to the supervisor, and waits until both processes have ended.
+    /// Sends a signal to the supervisor, and waits until the supervisor and the worker have exited.
     pub fn signal(&mut self, host: usize, signal: Signal) -> Option<i32> {
         end(&mut self.nodes[host].take().unwrap(), signal)
     }
@@ -254,12 +254,12 @@ impl Hosts {
         self.start(0);
     }
 
-    /// The command that joins a host by a token, from the token's JSON.
+    /// Builds the `join` command from a token's JSON.
     pub fn join(token: &Value, name: &str) -> String {
         format!("join {} --name {name}", Self::invitation(token))
     }
 
-    /// What `join` needs of a token.
+    /// The arguments that `join` takes from a token.
     pub fn invitation(token: &Value) -> String {
         let text = |key: &str| token[key].as_str().unwrap().to_owned();
         let seeds: Vec<String> = token["seeds"]
@@ -272,7 +272,7 @@ impl Hosts {
         format!("{seeds} --fingerprint {fingerprint} --token {token}")
     }
 
-    /// Joins a host in this role, and starts it. All but a plain node advertise their address.
+    /// Joins a host in this role and starts it. Every role except a plain node advertises its address.
     pub fn join_as(&mut self, host: usize, name: &str, role: &str) {
         let advertise = if role == "node" { String::new() } else { format!("--advertise {}", self.address(host)) };
         self.say(host, &format!("{} {advertise}", Self::join(&self.token(role), name))).done();
@@ -284,7 +284,7 @@ impl Hosts {
         self.join_as(host, name, "control");
     }
 
-    /// Gives a control node its vote, on its own host.
+    /// Promotes a control node to a voter, by running the command on its own host.
     pub fn promote(&self, host: usize, name: &str) -> CommandOutput {
         let (authority, passphrase) = (self.path("authority"), self.path("passphrase"));
         let (authority, passphrase) = (authority.display(), passphrase.display());
@@ -303,7 +303,7 @@ impl Drop for Hosts {
                 end(child, Signal::KILL);
             }
         }
-        // A failure that comes now and then leaves nothing else to go by.
+        // The logs are the only evidence of an intermittent failure.
         for host in (0..self.nodes.len()).filter(|_| std::thread::panicking()) {
             let log = self.log(host);
             let lines: Vec<&str> = log.lines().collect();
@@ -313,7 +313,7 @@ impl Drop for Hosts {
 }
 
 fn end(supervisor: &mut Child, signal: Signal) -> Option<i32> {
-    // The worker of a supervisor that is killed has its sockets a moment longer.
+    // When a supervisor is killed, its worker keeps its sockets open slightly longer.
     let worker = worker_of(supervisor.id()).and_then(|pid| Pid::from_raw(pid.cast_signed()));
     let worker = worker.and_then(|pid| pidfd_open(pid, PidfdFlags::empty()).ok());
     kill_process(Pid::from_child(supervisor), signal).unwrap();

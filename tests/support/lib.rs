@@ -1,19 +1,21 @@
-//! What the tests and benches of the program share: test beds, other programs to test against, and helpers that wait.
+//! Shared code for Postroad's tests and benchmarks: test environments, other programs to test against, and wait
+//! helpers.
 //!
-//! A *bed* sets up what a test runs against. Start with [`hosts::Hosts`], which runs the real program as a cluster.
+//! A test environment (a *bed* in some names) sets up what a test runs against. Start with [`hosts::Hosts`], which runs
+//! the real binary as a cluster.
 //!
-//! | bed | what it has |
+//! | Environment | Contents |
 //! |---|---|
-//! | [`hosts::Hosts`] | real nodes, on loopback or each in a network of its own |
-//! | [`site::IngressSite`] | one real node, whose HTTP ingress leads to its own replicas |
-//! | [`acme::AcmeSite`] | real nodes that order certificates from an ACME authority |
-//! | [`narrow::NarrowFleet`] | real nodes behind a router with a small MTU |
-//! | [`tour::Tour`] | real nodes with a little of every capability, for the tests of the contract |
-//! | [`engines::EngineBed`] | real nodes, each on a host with a container engine and a power switch |
-//! | [`data_hosts::DataHosts`] | the same hosts without engines, where each host has its own `/srv` |
-//! | [`demo::DemoFleet`] | the cluster that `postroad demo` runs |
-//! | [`systemd::Systemd`] | one host with a real systemd |
-//! | [`datacenter::Datacenter`] | empty servers with sshd, systemd and Docker, and a laptop |
+//! | [`hosts::Hosts`] | Real nodes, on loopback or each in its own network namespace |
+//! | [`site::IngressSite`] | One real node whose HTTP ingress routes to its own replicas |
+//! | [`acme::AcmeSite`] | Real nodes that order certificates from an ACME CA |
+//! | [`narrow::NarrowFleet`] | Real nodes behind a router with a small MTU |
+//! | [`tour::Tour`] | Real nodes that use a little of every feature, for the contract tests |
+//! | [`engines::EngineBed`] | Real nodes, each on a host that has a container engine and can be powered off |
+//! | [`data_hosts::DataHosts`] | The same hosts without engines, each with its own `/srv` |
+//! | [`demo::DemoFleet`] | The cluster that `postroad demo` runs |
+//! | [`systemd::Systemd`] | One host with a real systemd |
+//! | [`datacenter::Datacenter`] | Empty servers with sshd, systemd and Docker, and a laptop |
 
 pub mod acme;
 pub mod advised;

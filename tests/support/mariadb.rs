@@ -1,5 +1,5 @@
-//! MariaDB on loopback: a primary, and replicas that follow it by GTID; each is a process of its own and reads PROXY
-//! headers from the balancer's address alone.
+//! Runs MariaDB on loopback, with a primary and replicas that use GTID replication. Each server is a separate process,
+//! and accepts PROXY headers only from the balancer's address.
 
 use std::{
     fs,
@@ -16,7 +16,7 @@ use super::{
     servers::{APPLICATION_PASSWORD, Home, MONITOR_PASSWORD, until},
 };
 
-/// The balancer's source address, the only one from which the servers read headers.
+/// The balancer's source address. The servers accept PROXY headers only from this address.
 pub const BALANCER: &str = "127.0.0.9";
 
 /// A primary and its replicas; the servers stop when it is dropped.
@@ -27,7 +27,7 @@ pub struct Mariadb {
 }
 
 impl Mariadb {
-    /// A primary `1` with `replicas`, `2` and so on; none where MariaDB is not installed.
+    /// Starts the primary `1` and its replicas, `2` and so on. Returns `None` if MariaDB is not installed.
     #[track_caller]
     pub fn start(replicas: usize) -> Option<Self> {
         let mut cluster = Self::installed(1 + replicas)?;
@@ -41,7 +41,7 @@ impl Mariadb {
         Some(cluster)
     }
 
-    /// The data directories of so many servers, none of which runs yet.
+    /// Creates the data directories of `count` servers without starting them.
     #[track_caller]
     pub fn installed(count: usize) -> Option<Self> {
         programs::find(&["mariadbd", "mariadb-install-db", "mariadb", "openssl"])?;
@@ -83,7 +83,7 @@ impl Mariadb {
         command
     }
 
-    /// A server that starts deletes all temporary tables in its `tmpdir`, so no two servers may share one.
+    /// A server deletes all temporary tables in its `tmpdir` on startup, so servers must not share that directory.
     fn directories(&self, node: usize) -> [String; 2] {
         ["datadir", "tmpdir"].map(|option| format!("--{option}={}", self.path(&format!("db-{node}")).display()))
     }
@@ -96,7 +96,7 @@ impl Mariadb {
         assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     }
 
-    /// Starts the server of a node and waits until it answers. `options` override the usual ones.
+    /// Starts a node's server and waits until it responds. `options` override the defaults.
     pub fn launch(&mut self, node: usize, options: &[&str]) {
         let mut server = self.program("mariadbd");
         server.arg("--no-defaults").args(self.directories(node));
@@ -125,7 +125,7 @@ impl Mariadb {
     pub fn accounts(&self) {
         self.ask(0, &format!("CREATE USER monitor@'{BALANCER}' IDENTIFIED BY '{MONITOR_PASSWORD}'"));
         self.ask(0, &format!("GRANT PROCESS, REPLICATION CLIENT ON *.* TO monitor@'{BALANCER}'"));
-        // For the client's own address: the balancer's would be refused.
+        // The account is for the client's own address, so a login from the balancer's address would be rejected.
         self.ask(0, &format!("CREATE USER application@'127.0.0.1' IDENTIFIED BY '{APPLICATION_PASSWORD}'"));
         self.ask(0, "CREATE USER replica@'127.0.0.1' IDENTIFIED BY 'following'");
         self.ask(0, "GRANT REPLICATION SLAVE ON *.* TO replica@'127.0.0.1'");
@@ -150,7 +150,7 @@ impl Mariadb {
         until("replication", || (self.ask(node, "SELECT @@gtid_slave_pos") == written).then_some(()));
     }
 
-    /// A node's answer to its administrator.
+    /// Runs a query on a node as the administrator, and returns the result.
     #[track_caller]
     pub fn ask(&self, node: usize, query: &str) -> String {
         let output = client(self.port(node), "root", "", &[], query);
@@ -167,7 +167,7 @@ impl Mariadb {
     }
 }
 
-/// The `mariadb` client, as a person uses it.
+/// Runs the `mariadb` client the way a user would.
 pub fn client(port: u16, user: &str, password: &str, more: &[&str], query: &str) -> Output {
     let mut client = Command::new("mariadb");
     client.env_clear().env("PATH", "/usr/bin:/bin").env("MYSQL_PWD", password).stdin(Stdio::null());

@@ -1,4 +1,4 @@
-//! A media balancer without a cluster, and what tests of the media commands need to read and write.
+//! A standalone media balancer, and input and output helpers for the tests of the media commands.
 
 use std::{
     fs::{self, File, Permissions},
@@ -9,7 +9,7 @@ use data_encoding::BASE64;
 
 use super::hosts::Hosts;
 
-/// The host of a balancer without a cluster. It accepts sessions, which makes it a relay that is up.
+/// The host of the standalone balancer. It accepts sessions, so it also counts as a healthy relay.
 pub const ALONE: usize = 3;
 
 #[track_caller]
@@ -19,13 +19,13 @@ pub fn assert_has(text: &str, parts: &[&str]) {
     }
 }
 
-/// What a command prints for people, warnings last.
+/// The human-readable output of a command, with warnings last.
 pub fn printed(hosts: &Hosts, host: usize, line: &str) -> String {
     let output = hosts.command(host, &line.split(' ').collect::<Vec<_>>()).output().unwrap();
     String::from_utf8([output.stdout, output.stderr].concat()).unwrap()
 }
 
-/// Writes a file that is closed to others, and returns its path.
+/// Writes a file that only its owner can access, and returns its path.
 pub fn file(hosts: &Hosts, name: &str, text: &str) -> String {
     let path = hosts.path(name);
     fs::write(&path, text).unwrap();

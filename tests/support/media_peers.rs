@@ -1,4 +1,4 @@
-//! Relays, publishers and viewers of Media over QUIC that others wrote. `pip` installs them once, beside the build.
+//! Third-party Media over QUIC relays, publishers and viewers. `pip` installs them once, next to the build.
 
 use std::{env, fs, path::PathBuf, process::Command, sync::OnceLock};
 
@@ -6,7 +6,8 @@ use super::{paths, skip::skip};
 
 const PACKAGES: [&str; 3] = ["aiomoqt==0.13.3", "moq-rs==0.5.1", "moq-ffi==0.4.18"];
 
-/// A Python that has them, or `None` with a printed reason. With `POSTROAD_REQUIRE_ALL=1` that fails.
+/// Returns a Python interpreter that has these packages. Otherwise prints a skip notice and returns `None`, or fails if
+/// `POSTROAD_REQUIRE_ALL=1` is set.
 pub fn python() -> Option<PathBuf> {
     static INSTALLED: OnceLock<Result<PathBuf, String>> = OnceLock::new();
     let installed = INSTALLED.get_or_init(install).clone();
@@ -19,7 +20,7 @@ pub fn python() -> Option<PathBuf> {
 fn install() -> Result<PathBuf, String> {
     let folder = paths::cache().join("media-peers");
     let (python, installed) = (folder.join("bin/python"), folder.join("installed"));
-    // Tests may be processes of their own.
+    // Use a file lock, because tests may run in separate processes.
     let lock = fs::File::create(folder.with_extension("lock")).map_err(|error| error.to_string())?;
     lock.lock().map_err(|error| error.to_string())?;
     if !python.exists() || fs::read_to_string(&installed).ok() != Some(PACKAGES.join(" ")) {
@@ -31,7 +32,7 @@ fn install() -> Result<PathBuf, String> {
     Ok(python)
 }
 
-/// That of `POSTROAD_PYTHON`, one in the path, or one of pyenv.
+/// Looks for Python in `POSTROAD_PYTHON`, then in `PATH`, and then in pyenv.
 fn interpreter() -> Option<PathBuf> {
     let versions = env::home_dir().and_then(|home| fs::read_dir(home.join(".pyenv/versions")).ok());
     let mut of_pyenv: Vec<_> =

@@ -1,5 +1,5 @@
-//! A node of a database cluster for tests: as much of MySQL's protocol as a probe needs, and behind a PROXY header an
-//! application that returns its client's address and then does what the client requests.
+//! A fake database node. It implements enough of the MySQL protocol for a probe. If a PROXY header identifies a client,
+//! it instead runs a small application that returns the client's address and then follows the client's instructions.
 
 use std::{
     io::{self, Read, Write},
@@ -15,7 +15,7 @@ use std::{
 
 use postroad_cluster::balancer::proxy_header::{Header, Parser};
 
-/// What the node reports of itself.
+/// What the node reports about itself.
 #[derive(Clone, Debug)]
 pub struct Says {
     pub id: String,
@@ -23,23 +23,23 @@ pub struct Says {
     pub role: String,
     /// The ids of the nodes that stream from it.
     pub replicas: String,
-    /// The version of MySQL that it imitates; none is the custom engine.
+    /// The MySQL version that it imitates, or `None` for the custom engine.
     pub mysql: Option<&'static str>,
-    /// Who gets the connections of clients in place of the application.
+    /// If set, receives the client connections instead of the application.
     pub taker: Option<Sender<TcpStream>>,
 }
 
-/// A node; its listener stops when it is dropped.
+/// A fake node. Its listener stops on drop.
 pub struct MysqlNode {
     pub address: SocketAddr,
     pub says: Arc<Mutex<Says>>,
     ended: Arc<AtomicBool>,
 }
 
-/// Connections from this address are probes, if a proxy with text headers is in between.
+/// Behind a proxy that sends text PROXY headers, connections from this address are treated as probes.
 pub const PROBES_FROM: &str = "127.0.0.9";
 
-/// The probe that these nodes answer, for the configuration.
+/// The configuration of the custom probe that these nodes respond to.
 pub const CUSTOM: &str = "[custom]\n\
     query = \"SELECT @@cluster_node_id AS id, @@cluster_epoch AS term, @@cluster_role AS part\"\n\
     identity = \"id\"\nepoch = \"term\"\nrole = \"part\"\nreplicas = \"replicas\"\nposition = \"position\"\n";
@@ -50,7 +50,7 @@ impl MysqlNode {
         Self::start_as(None, id, role, replicas)
     }
 
-    /// Starts one that answers like MySQL of that version, and refuses statements that it does not know.
+    /// Starts a node that responds like this MySQL version, and rejects statements that the version does not support.
     pub fn start_as(mysql: Option<&'static str>, id: &str, role: &str, replicas: &str) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let address = listener.local_addr().unwrap();
@@ -70,7 +70,7 @@ impl MysqlNode {
                     return;
                 }
                 let (says, stream) = (Arc::clone(&says), stream.unwrap());
-                // An error is the other side's end, which the test sees at its own.
+                // An error means that the peer closed the connection, which the test observes on its own side.
                 thread::spawn(move || serve(&stream, &says));
             }
         });
@@ -82,10 +82,10 @@ impl MysqlNode {
         format!("{} = \"{}\"\n", self.says.lock().unwrap().id, self.address)
     }
 
-    /// Stops listening; connections that are open, such as a probe's, stay.
+    /// Stops listening. Open connections, such as a probe's, stay open.
     pub fn close_door(&self) {
         self.ended.store(true, Ordering::Relaxed);
-        // The listener checks it at the next connection.
+        // The listener checks the flag when it accepts the next connection.
         let _ = TcpStream::connect(self.address);
         while TcpStream::connect(self.address).is_ok() {
             thread::sleep(Duration::from_millis(1));
@@ -108,7 +108,7 @@ fn serve(stream: &TcpStream, says: &Mutex<Says>) -> io::Result<()> {
     }
 }
 
-/// The client's address, from a header of either version; none for a probe.
+/// Reads the client's address from a PROXY header of either version. Returns `None` for a probe.
 fn client(mut stream: &TcpStream) -> io::Result<Option<SocketAddr>> {
     let bad = |what: String| io::Error::new(io::ErrorKind::InvalidData, what);
     let mut first = [0; 1];
@@ -133,7 +133,7 @@ fn probes_from() -> IpAddr {
     PROBES_FROM.parse().unwrap()
 }
 
-/// `PROXY TCP4 SOURCE DESTINATION SOURCE_PORT DESTINATION_PORT`, its first letter read.
+/// Parses `PROXY TCP4 SOURCE DESTINATION SOURCE_PORT DESTINATION_PORT`, whose first byte has already been read.
 fn text_header(mut stream: &TcpStream) -> io::Result<SocketAddr> {
     let mut line = Vec::new();
     while !line.ends_with(b"\r\n") {
@@ -146,7 +146,7 @@ fn text_header(mut stream: &TcpStream) -> io::Result<SocketAddr> {
     Ok(SocketAddr::new(words[2].parse().unwrap(), words[4].parse().unwrap()))
 }
 
-/// Sends `ID CLIENT`, and then by the client's first byte: `e` echoes everything, `q` ends.
+/// Sends `ID CLIENT`, and then acts on the client's first byte: `e` echoes everything, and `q` closes the connection.
 fn application(mut stream: &TcpStream, client: SocketAddr, says: &Mutex<Says>) -> io::Result<()> {
     let Says { id, taker, .. } = says.lock().unwrap().clone();
     if let Some(taker) = taker {
@@ -171,7 +171,7 @@ fn application(mut stream: &TcpStream, client: SocketAddr, says: &Mutex<Says>) -
     }
 }
 
-/// What the client may do: long passwords, transactions, protocol 4.1, secure connections, plugins of authentication.
+/// The capability flags: long passwords, transactions, protocol 4.1, secure connections and authentication plugins.
 const CAPABILITIES: u32 = 0x0008_a209;
 
 fn probe(stream: &TcpStream, says: &Mutex<Says>) -> io::Result<()> {
@@ -209,7 +209,7 @@ fn probe(stream: &TcpStream, says: &Mutex<Says>) -> io::Result<()> {
 const OK: &[u8] = b"\0\0\0\x02\0\0\0";
 const EOF: &[u8] = b"\xfe\0\0\x02\0";
 
-/// An error of a statement that the server does not know, as MySQL sends it.
+/// The error that MySQL returns for an unknown statement.
 const SYNTAX: &[u8] = b"\xff\x28\x04#42000You have an error in your SQL syntax";
 
 /// One row: columns with their values.
@@ -226,7 +226,7 @@ fn answer(stream: &TcpStream, says: &Says) -> io::Result<()> {
     write_rows(stream, &[row])
 }
 
-/// The answer of MySQL of that version; none if it does not know the statement.
+/// The rows that this MySQL version returns, or `None` if it does not support the statement.
 fn mysql_rows(says: &Says, query: &str) -> Option<Vec<Row>> {
     const SET: &str = "3e11fa47-71ca-11e1-9e33-c80aa9429562:1-23";
     let version = says.mysql?;
@@ -266,14 +266,14 @@ fn mysql_rows(says: &Says, query: &str) -> Option<Vec<Row>> {
     Some(vec![row.map(|(column, value)| (column, value.to_owned())).to_vec()])
 }
 
-/// The replica status, with the columns of its threads. Every role but the primary's replicates.
+/// The replica status, with a column for each replication thread. Every role except the primary replicates.
 fn sources(says: &Says, threads: [&'static str; 2]) -> Vec<Row> {
     if says.role == "PRIMARY" { Vec::new() } else { vec![threads.map(|column| (column, "Yes".to_owned())).to_vec()] }
 }
 
 fn write_rows(stream: &TcpStream, rows: &[Row]) -> io::Result<()> {
     let Some(first) = rows.first() else {
-        // MySQL sends the columns of an empty answer too.
+        // MySQL sends the column definitions even for an empty result.
         return write_rows_of(stream, &["Server_Id"], rows);
     };
     let columns: Vec<&str> = first.iter().map(|(column, _)| *column).collect();

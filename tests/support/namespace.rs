@@ -1,14 +1,14 @@
-//! Tests that change routes or the kernel's timers, and so need a network namespace of their own.
+//! Runs a test in its own network namespace, so that it can change routes or the kernel's timers.
 
 use std::{env, process::Command};
 
 use super::{again, skip::skip};
 
-/// Set in the process that has the namespace.
+/// This variable is set in the process that runs inside the namespace.
 const INSIDE: &str = "POSTROAD_TEST_NAMESPACE";
 
-/// Whether this process has a new network namespace, whose loopback is up. If not, the current test has been run in one
-/// that has, or was skipped.
+/// Returns true if this process is in a new network namespace with loopback up. Otherwise reruns the current test in
+/// such a process, or skips it, and returns false.
 pub fn enter() -> bool {
     let is_inside = env::var_os(INSIDE).is_some();
     if is_inside {
@@ -21,7 +21,7 @@ pub fn enter() -> bool {
     is_inside
 }
 
-/// Runs a program of the system.
+/// Runs a system command and asserts that it succeeds.
 pub fn run(words: &str) {
     let mut words = words.split(' ');
     let mut command = Command::new(words.next().unwrap());

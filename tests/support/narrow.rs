@@ -1,5 +1,5 @@
-//! Two relays and two plain nodes behind a router with an MTU of 1,280. Their own interfaces have 1,500, so only ICMP
-//! could tell them of it.
+//! Two relays and two plain nodes behind a router with an MTU of 1,280. Their own interfaces have an MTU of 1,500, so
+//! they can only learn the path MTU from ICMP.
 
 use std::{
     io::{self, Read as _, Write as _},
@@ -23,7 +23,7 @@ const NAMES: [&str; 4] = ["ams-1", "fra-1", "web-1", "db-1"];
 pub const WEB: usize = 2;
 pub const DB: usize = 3;
 
-/// `VERDICT` decides on the errors for packets that are too large. Redirects would lead the hosts around the router.
+/// `VERDICT` accepts or drops the ICMP errors for oversized packets. Redirects would let the hosts bypass the router.
 const ROUTER: &str = "
 ip link set bridge mtu 1280
 ip address add 10.97.0.254/24 dev bridge
@@ -62,7 +62,7 @@ fn run_in(namespace: &str, script: &str) -> String {
 }
 
 impl NarrowFleet {
-    /// Makes the network, and starts no node yet. Returns nothing where this machine does not allow it.
+    /// Creates the network without starting any node. Returns `None` if this machine does not support it.
     pub fn new(path: Path) -> Option<Self> {
         programs::find(&["nft", "ip"])?;
         let mut hosts = Hosts::apart(NAMES.len())?;
@@ -90,7 +90,7 @@ impl NarrowFleet {
         }
     }
 
-    /// Links a port of loopback on [`WEB`] to the same one on [`DB`], and waits until both relays can carry it.
+    /// Links a loopback port on [`WEB`] to the same port on [`DB`], and waits until both relays can carry the link.
     pub fn link(&self, port: u16) {
         let name = format!("port-{port}");
         self.hosts.say(0, &format!("link add {name} --from web-1=127.0.0.1:{port} --to db-1=127.0.0.1:{port}")).done();
@@ -151,7 +151,7 @@ impl NarrowFleet {
         let counter = || run_in(&networks.name("bridge"), "nft list counter inet router oversized");
         assert!(counter().contains("packets 0 "), "{}", counter());
 
-        // The count proves something only if the router does refuse a large packet.
+        // The counter is only meaningful if the router really rejects a large packet.
         let source = SocketAddr::new(self.hosts.ips[WEB], 0);
         let socket = networks.on(WEB, move || UdpSocket::bind(source).unwrap());
         socket.send_to(&[0; 1_253], (self.hosts.ips[DB], 9)).unwrap();
@@ -160,7 +160,7 @@ impl NarrowFleet {
 }
 
 fn assert_echoes(mut tcp: &TcpStream, bytes: usize) {
-    // The content repeats after a prime number of bytes, so that nothing lost or repeated fits.
+    // The pattern has a prime length, so that lost or duplicated data cannot match by accident.
     let mut sent = (0..251).collect::<Vec<u8>>().repeat(bytes.div_ceil(251));
     sent.truncate(bytes);
     let mut received = vec![0; bytes];

@@ -1,4 +1,4 @@
-//! A network namespace for each host of a test, all on one bridge, so that a host can be cut off as by a pulled cable.
+//! Gives each test host its own network namespace on a shared bridge, so that a test can unplug a host.
 
 use std::{
     fs::File,
@@ -17,7 +17,7 @@ use super::skip::skip;
 /// The networks of one test's hosts.
 #[derive(Clone, Copy)]
 pub struct Networks {
-    /// Tells them from those of the other tests in this process.
+    /// Distinguishes these networks from those of other tests in this process.
     number: u32,
 }
 
@@ -27,14 +27,15 @@ pub struct Namespaces {
     hosts: usize,
 }
 
-/// Runs `ip` with these words.
+/// Runs `ip` with these arguments.
 fn ip(line: &str) {
     let output = Command::new("ip").args(line.split_whitespace()).output().unwrap();
     assert!(output.status.success(), "ip {line}: {}", String::from_utf8_lossy(&output.stderr));
 }
 
 impl Networks {
-    /// Makes them, or returns nothing where this process may not; with `POSTROAD_REQUIRE_ALL` that fails.
+    /// Creates the networks. If this process is not allowed to, returns `None`, or fails if `POSTROAD_REQUIRE_ALL` is
+    /// set.
     pub fn make(hosts: usize) -> Option<Namespaces> {
         static NEXT: AtomicU32 = AtomicU32::new(0);
         if !rustix::process::geteuid().is_root() {
@@ -58,7 +59,7 @@ impl Networks {
         Some(made)
     }
 
-    /// The name of a host's namespace, or with `bridge` that of the switch.
+    /// The name of a host's namespace. Pass `bridge` to get the namespace of the switch.
     pub fn name(self, host: impl std::fmt::Display) -> String {
         format!("postroad-{}-{}-{host}", std::process::id(), self.number)
     }
@@ -68,29 +69,29 @@ impl Networks {
         Ipv4Addr::new(10, 97, 0, 1 + host as u8)
     }
 
-    /// Pulls the host's cable, or plugs it in again.
+    /// Unplugs or reconnects the host's network cable.
     pub fn plug(self, host: usize, plugged: bool) {
         ip(&format!("-n {} link set host{host} {}", self.name("bridge"), if plugged { "up" } else { "down" }));
     }
 
-    /// The file that names the host's namespace.
+    /// The path of the host's namespace file.
     fn file(self, host: usize) -> String {
         format!("/run/netns/{}", self.name(host))
     }
 
-    /// A program that runs on a host.
+    /// Builds a command that runs `program` on a host.
     pub fn command(self, host: usize, program: &str) -> Command {
         let mut command = Command::new("/usr/bin/nsenter");
         command.arg(format!("--net={}", self.file(host))).arg(program);
         command
     }
 
-    /// Has a host's firewall drop what comes from these hosts, and from no others.
+    /// Makes a host's firewall drop packets from exactly these hosts.
     pub fn block(self, host: usize, sources: &[usize]) {
         self.drop_input(host, sources.iter().map(|from| format!("ip saddr {}", Self::address(*from))));
     }
 
-    /// Has a host's firewall let no UDP in, or everything.
+    /// Makes a host's firewall drop all incoming UDP, or accept everything.
     pub fn block_udp(self, host: usize, is_blocked: bool) {
         self.drop_input(host, is_blocked.then(|| "meta l4proto udp".to_owned()).into_iter());
     }
@@ -106,9 +107,9 @@ impl Networks {
         assert!(output.status.success(), "{rules}: {}", String::from_utf8_lossy(&output.stderr));
     }
 
-    /// Does something on a host. Sockets that it opens stay there.
+    /// Runs `work` in a host's namespace. Sockets that it opens remain in that namespace.
     pub fn on<T: Send + 'static>(self, host: usize, work: impl FnOnce() -> T + Send + 'static) -> T {
-        // A thread of its own: the others of this process stay where they are.
+        // Use a new thread, so that the other threads of this process stay in their namespace.
         let thread = std::thread::spawn(move || {
             let namespace = File::open(self.file(host)).unwrap();
             move_into_link_name_space(namespace.as_fd(), Some(LinkNameSpaceType::Network)).unwrap();

@@ -1,6 +1,6 @@
-//! Where the program under test, the repository and the tests' cache are.
+//! Locates the binary under test, the repository and the test cache.
 //!
-//! Cargo compiles these paths into tests and benches but not into a library, so they are found at run time.
+//! Cargo compiles these paths into tests and benchmarks but not into a library, so they are resolved at run time.
 
 use std::{
     env, fs,
@@ -8,7 +8,8 @@ use std::{
     sync::LazyLock,
 };
 
-/// Names the program under test. Cargo sets it, and so does a test that copies itself out of the build directory.
+/// Holds the path of the binary under test. It is set by Cargo, and by tests that copy themselves out of the build
+/// directory.
 pub const PROGRAM_VARIABLE: &str = "CARGO_BIN_EXE_postroad";
 
 static PROGRAM: LazyLock<String> = LazyLock::new(|| {
@@ -24,18 +25,19 @@ static CACHE: LazyLock<PathBuf> = LazyLock::new(|| {
     cache
 });
 
-/// The program under test.
+/// The path of the binary under test.
 pub fn program() -> &'static str {
     &PROGRAM
 }
 
-/// For a test that cargo has not started. Tests and benches are in `PROFILE/deps`, and the program is in `PROFILE`.
+/// The fallback for a test that Cargo did not start. Test binaries are in `PROFILE/deps`, and `postroad` is in
+/// `PROFILE`.
 fn program_beside_deps() -> PathBuf {
     let test = env::current_exe().unwrap();
     test.ancestors().nth(2).expect("a test is in the directory deps").join("postroad")
 }
 
-/// The directory `tmp` of the build, for files that outlive a test.
+/// The `tmp` directory of the build, for files that outlive a test.
 pub fn cache() -> &'static Path {
     &CACHE
 }

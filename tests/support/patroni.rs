@@ -1,4 +1,4 @@
-//! A PostgreSQL cluster that Patroni runs: etcd and two members, each at a loopback address of its own.
+//! Runs a PostgreSQL cluster under Patroni, with etcd and two members that each have their own loopback address.
 
 use std::{
     fs,
@@ -18,10 +18,10 @@ use super::{
     servers::{APPLICATION_PASSWORD, Home, MONITOR_PASSWORD, until},
 };
 
-/// Seconds that the leader lock outlives its holder's last renewal.
+/// The number of seconds for which the leader lock remains valid after its last renewal.
 pub const LOCK_SECONDS: u64 = 8;
 
-/// The cluster; all its processes end when it is dropped.
+/// A running cluster. All its processes are stopped on drop.
 pub struct Patroni {
     home: Home,
     programs: Vec<PathBuf>,
@@ -31,18 +31,19 @@ pub struct Patroni {
     etcd_port: u16,
     postgres: u16,
     pub rest: u16,
-    /// Whether the REST API has TLS, and `db-2` the tag `noloadbalance`.
+    /// Whether the REST API uses TLS and `db-2` has the tag `noloadbalance`.
     is_special: bool,
 }
 
 impl Patroni {
-    /// Starts one whose members `db-1` and `db-2` stream; none where a program is not installed.
+    /// Starts a cluster with streaming replication between `db-1` and `db-2`. Returns `None` if a program is missing.
     #[track_caller]
     pub fn start() -> Option<Self> {
         Self::start_with(false)
     }
 
-    /// The same. If it `is_special`, the REST API has TLS from the authority in `ca.pem`, and `db-2` the tag `noloadbalance`.
+    /// Like [`Self::start`]. If `is_special` is set, the REST API uses TLS with the CA in `ca.pem`, and `db-2` has the
+    /// tag `noloadbalance`.
     #[track_caller]
     pub fn start_with(is_special: bool) -> Option<Self> {
         let programs = programs::find(&["etcd", "patroni", "pg_controldata", "psql", "openssl"])?;
@@ -79,7 +80,7 @@ impl Patroni {
         for member in 0..2 {
             fs::write(cluster.home.path(&format!("{member}.yml")), cluster.configuration(member)).unwrap();
             cluster.launch(member);
-            // The first becomes the primary.
+            // The first member becomes the primary.
             let role = if member == 0 { "/primary" } else { "/replica" };
             let logged = if member == 0 { "the leader with the lock" } else { "following a leader" };
             until(role, || {
@@ -149,7 +150,7 @@ impl Patroni {
         self.members[member] = Some(self.spawn(&mut patroni, &format!("{member}.log")));
     }
 
-    /// The status of a member's answer; none if it does not answer.
+    /// Sends a request to a member's REST API and returns the status, or `None` if there is no response.
     pub fn ask(&self, member: usize, method: &str, path: &str, body: &str) -> Option<u16> {
         let mut stream = TcpStream::connect((Self::host(member).as_str(), self.rest)).ok()?;
         stream.set_read_timeout(Some(Duration::from_secs(30))).unwrap();
@@ -160,7 +161,7 @@ impl Patroni {
         answer.split(' ').nth(1)?.parse().ok()
     }
 
-    /// A database's answer to its administrator.
+    /// Runs a query on a member as the administrator, and returns the result.
     #[track_caller]
     pub fn query(&self, member: usize, query: &str) -> String {
         let to = format!("host={} port={} user=admin dbname=postgres", Self::host(member), self.postgres);
@@ -179,7 +180,7 @@ impl Patroni {
         self.query(0, "GRANT ALL ON orders TO application");
     }
 
-    /// Kills a member's Patroni. Its database lives on.
+    /// Kills a member's Patroni agent. Its database keeps running.
     pub fn kill_agent(&mut self, member: usize) {
         let mut agent = self.members[member].take().unwrap();
         agent.kill().unwrap();
@@ -197,7 +198,7 @@ impl Drop for Patroni {
             eprintln!("Patroni of db-1:\n{}\nof db-2:\n{}", self.log(0), self.log(1));
         }
         for member in 0..2 {
-            // Its database first: Patroni would take its time to stop it.
+            // Kill the agent and stop the database directly, because Patroni would be slow to stop it.
             if let Some(mut agent) = self.members[member].take() {
                 let _ = agent.kill();
                 let _ = agent.wait();

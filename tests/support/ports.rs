@@ -1,4 +1,4 @@
-//! Ports for programs that a test starts.
+//! Allocates ports for the programs that a test starts.
 
 use std::{
     fs::File,
@@ -8,10 +8,10 @@ use std::{
     sync::Mutex,
 };
 
-/// Below the ports of the demonstration and those that the kernel gives out, so that no other socket gets one before its
-/// program starts.
+/// This range is below the demo's ports and the kernel's ephemeral ports, so that no other socket takes a port before
+/// its program starts.
 const PORTS: Range<u16> = 10_000..20_000;
-/// A process takes so many ports at a time, and holds the lock of a file for them until it ends.
+/// A process reserves this many ports at a time, and holds a file lock on each block until it exits.
 const BLOCK: u16 = 200;
 
 /// A loopback port, for TCP and UDP, that no other test on this machine gets.
@@ -37,13 +37,14 @@ pub fn free_address() -> SocketAddr {
 }
 
 fn lock_block(first: u16) -> Option<(u16, File)> {
-    // Not the directory of `TMPDIR`, which may differ between two runs that share these ports.
+    // This ignores `TMPDIR`, which may differ between two runs that share these ports.
     let path = Path::new("/tmp").join(format!("postroad-test-ports-{first}.lock"));
     let file = File::open(&path).or_else(|_| File::create_new(&path)).ok()?;
     file.try_lock().ok().map(|()| (first, file))
 }
 
-/// Asks without binding: a child that another test forks meanwhile would hold a bound socket until its `exec`.
+/// Checks the port without binding it, because a child that another test forks concurrently would keep a bound socket
+/// open until its `exec`.
 fn is_free(port: u16) -> bool {
     let suffix = format!(":{port:04X}");
     let is_listed = |table: &str| {

@@ -1,4 +1,5 @@
-//! PostgreSQL clusters on loopback: a primary made by `initdb`, standbys by `pg_basebackup`, each a process of its own.
+//! Runs PostgreSQL clusters on loopback. The primary is created by `initdb` and the standbys by `pg_basebackup`. Each
+//! server is a separate process.
 
 use std::{
     fs,
@@ -16,17 +17,17 @@ use super::{
     skip::skip,
 };
 
-/// The programs that the machine needs.
+/// The programs that must be installed.
 const PROGRAMS: [&str; 5] = ["initdb", "postgres", "pg_basebackup", "psql", "openssl"];
 
 /// A cluster; its servers stop when it is dropped.
 pub struct PostgresCluster {
     home: Home,
-    /// Where each of [`PROGRAMS`] is.
+    /// The path of each of [`PROGRAMS`].
     programs: Vec<PathBuf>,
     nodes: Vec<Node>,
     tls: bool,
-    /// Where its first node is, if that is not on loopback.
+    /// The network namespace of the first node, if that node is not on loopback.
     namespace: Option<NetworkNamespace>,
 }
 
@@ -40,7 +41,7 @@ struct Node {
 struct NetworkNamespace {
     name: String,
     near: String,
-    /// The address in it.
+    /// The address inside the namespace.
     far: String,
 }
 
@@ -74,13 +75,13 @@ impl Drop for NetworkNamespace {
 }
 
 impl PostgresCluster {
-    /// A primary `db-1` with `standbys` that stream from it, `db-2` and so on; none where PostgreSQL is not installed.
+    /// Starts the primary `db-1` and its streaming standbys, `db-2` and so on. Returns `None` if PostgreSQL is missing.
     #[track_caller]
     pub fn start(standbys: usize, tls: bool) -> Option<Self> {
         Self::make(standbys, tls, false)
     }
 
-    /// The same without standbys, in a separate network that [`PostgresCluster::cut`] cuts off.
+    /// Starts only a primary, in a separate network that [`PostgresCluster::cut`] can disconnect.
     #[track_caller]
     pub fn start_apart() -> Option<Self> {
         if !rustix::process::geteuid().is_root() {
@@ -124,7 +125,7 @@ impl PostgresCluster {
         format!("{}:{}", self.nodes[node].host, self.port(node))
     }
 
-    /// Cuts the network to a separate cluster, without any close, or restores it.
+    /// Disconnects the cluster's separate network without closing any connection, or reconnects it.
     pub fn cut(&self, cut: bool) {
         let apart = self.namespace.as_ref().unwrap();
         apart.ip(&["link", "set", &apart.near, if cut { "down" } else { "up" }]);
@@ -165,7 +166,7 @@ impl PostgresCluster {
         self.ask(0, "CREATE DATABASE shop OWNER application");
     }
 
-    /// A certificate in the data directory, so that standbys copy it.
+    /// Puts a certificate into the data directory, so that standbys copy it.
     fn make_certificate(&self, data: &Path) {
         self.home.make_certificate();
         for name in ["server.key", "server.crt"] {
@@ -189,7 +190,7 @@ impl PostgresCluster {
         self.launch(node);
     }
 
-    /// Starts the server of a node and waits until it answers.
+    /// Starts a node's server and waits until it responds.
     pub fn launch(&mut self, node: usize) {
         let mut server = self.program("postgres");
         if let (Some(apart), Some((user, group))) = (&self.namespace, self.home.user) {
@@ -200,7 +201,8 @@ impl PostgresCluster {
             server.args(["netns", "exec", &apart.name, "setpriv", &user, &group, "--clear-groups"]).arg(program);
         }
         server.arg("-D").arg(self.data(node));
-        // A name for the tests alone: `cluster_name` is the same on all servers, as in Debian's default configuration.
+        // Only the tests use this name. `cluster_name` is the same on all servers, as in Debian's default
+        // configuration.
         let name = format!("tests.node=db-{}", node + 1);
         let port = format!("port={}", self.port(node));
         let tls = if self.tls { "ssl=on" } else { "ssl=off" };
@@ -238,7 +240,7 @@ impl PostgresCluster {
         psql.args(["-X", "-A", "-t", "-q", "-v", "ON_ERROR_STOP=1", "-d", &to, "-c", query]).output().unwrap()
     }
 
-    /// A node's answer to its administrator.
+    /// Runs a query on a node as the administrator, and returns the result.
     #[track_caller]
     pub fn ask(&self, node: usize, query: &str) -> String {
         let output = self.psql(node, query);
@@ -246,7 +248,7 @@ impl PostgresCluster {
         String::from_utf8(output.stdout).unwrap().trim().to_owned()
     }
 
-    /// Makes a standby a primary of the next timeline.
+    /// Promotes a standby to primary, which starts the next timeline.
     pub fn promote(&self, node: usize) {
         assert_eq!(self.ask(node, "SELECT pg_promote(true, 60)"), "t");
     }
@@ -259,7 +261,7 @@ impl PostgresCluster {
         assert!(ended.success() || ended.code().is_some(), "{ended}");
     }
 
-    /// Pauses or resumes the server and its processes: paused, it still accepts TCP, but answers nothing.
+    /// Pauses or resumes all processes of a server. A paused server still accepts TCP connections but never responds.
     pub fn pause(&self, node: usize, pause: bool) {
         let server = self.nodes[node].server.as_ref().unwrap().id();
         let which = if pause { Signal::STOP } else { Signal::CONT };
@@ -274,13 +276,13 @@ impl PostgresCluster {
         }
     }
 
-    /// Pauses or resumes the server's first process alone: open sessions go on, and new ones get no answer.
+    /// Pauses or resumes only the postmaster. While it is paused, open sessions continue and new ones get no response.
     pub fn pause_accepting(&self, node: usize, pause: bool) {
         let server = self.nodes[node].server.as_ref().unwrap().id();
         signal(server, if pause { Signal::STOP } else { Signal::CONT });
     }
 
-    /// The demoted primary comes back as a standby of `of`.
+    /// Restarts a primary as a standby of `of`.
     pub fn demote(&mut self, node: usize, of: usize) {
         self.stop(node);
         let primary = format!("primary_conninfo = 'host=127.0.0.1 port={} user=admin'\n", self.port(of));
@@ -309,7 +311,7 @@ impl Drop for PostgresCluster {
 }
 
 fn signal(process: u32, signal: Signal) {
-    // A process that has ended needs none.
+    // A process that has already exited needs no signal.
     let _ = kill_process(Pid::from_raw(process.cast_signed()).unwrap(), signal);
 }
 

@@ -1,4 +1,4 @@
-//! Processes that end with their test or bench, and programs that may be missing.
+//! Runs child processes that stop with their test or benchmark, and looks up optional programs.
 
 use std::{
     env,
@@ -11,7 +11,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// How long a process may take to end when it is asked to.
+/// How long a process may take to exit after SIGTERM.
 const END_WITHIN: Duration = Duration::from_secs(1);
 
 /// A process that is stopped and reaped when it is dropped.
@@ -52,7 +52,7 @@ impl Process {
         Ok(())
     }
 
-    /// Waits until `find` finds something in its output.
+    /// Waits until `find` returns a value for the output of the process.
     pub fn says<T>(&mut self, limit: Duration, find: impl Fn(&str) -> Option<T>) -> Result<T, String> {
         let until = Instant::now() + limit;
         loop {
@@ -79,7 +79,7 @@ impl Process {
 
 impl Drop for Process {
     fn drop(&mut self) {
-        // First by SIGTERM: a killed master leaves its workers behind.
+        // Send SIGTERM first, because a killed master process leaves its workers running.
         let _ =
             rustix::process::kill_process(rustix::process::Pid::from_child(&self.child), rustix::process::Signal::TERM);
         let until = Instant::now() + END_WITHIN;
@@ -91,8 +91,8 @@ impl Drop for Process {
     }
 }
 
-/// The path of `program`: from `PATH`, administrators' programs, or cargo's directory. If it is missing the bench
-/// continues without it and prints that, unless `POSTROAD_REQUIRE_ALL=1` makes that a failure.
+/// Looks for a program in `PATH`, the `sbin` directories and Cargo's `bin` directory. If it is missing, prints a notice
+/// so that the benchmark can continue without it, or fails if `POSTROAD_REQUIRE_ALL=1` is set.
 pub fn program(name: &str) -> Result<Option<PathBuf>, String> {
     let cargo = env::var_os("CARGO_HOME").map(PathBuf::from).or_else(|| Some(env::home_dir()?.join(".cargo")));
     let path = env::var_os("PATH").unwrap_or_default();

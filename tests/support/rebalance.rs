@@ -1,4 +1,4 @@
-//! What the tests of rebalancing share: their four hosts, a firewall in front of a relay, and waiting for a move.
+//! Shared code for the rebalancing tests: their four hosts, a firewall in front of a relay, and waiting for a move.
 
 use std::{
     collections::BTreeMap,
@@ -22,8 +22,8 @@ pub const FRA: usize = 1;
 pub const WEB: usize = 2;
 pub const DB: usize = 3;
 
-/// A firewall in front of a relay that can drop what the relay forwards, lets sessions pass, and delays the packets to
-/// the relay. Its threads end when nothing has come for a minute.
+/// Starts a firewall in front of a relay. It delays packets to the relay, and can drop forwarded packets while letting
+/// session packets through. Its threads exit after a minute without traffic.
 pub fn firewall(relay: SocketAddr, delay: Duration, drops: Arc<AtomicBool>) -> SocketAddr {
     let bind = || {
         let socket = UdpSocket::bind("127.0.0.1:0").unwrap();
@@ -61,7 +61,7 @@ pub fn firewall(relay: SocketAddr, delay: Duration, drops: Arc<AtomicBool>) -> S
     address
 }
 
-/// Whether a command's answer is as wanted within this time.
+/// Whether a command's output satisfies `wanted` within `seconds`.
 pub fn holds_within(hosts: &Hosts, host: usize, line: &str, seconds: u64, wanted: impl Fn(&Value) -> bool) -> bool {
     let end = Instant::now() + Duration::from_secs(seconds);
     while Instant::now() < end {

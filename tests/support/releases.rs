@@ -1,4 +1,4 @@
-//! The programs of the releases, and how a host changes from one to another.
+//! Provides the binaries of past releases, and switches a host from one release to another.
 
 use std::{env, path::PathBuf};
 
@@ -8,15 +8,15 @@ use super::{hosts::Hosts, paths};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Release {
-    /// It has neither health servers nor workloads, and reads format 0.
+    /// Has neither health servers nor workloads, and reads format level 0.
     First,
-    /// It reads level 1.
+    /// Reads format level 1.
     Second,
-    /// It reads level 2.
+    /// Reads format level 2.
     Third,
-    /// It reads level 3.
+    /// Reads format level 3.
     Fourth,
-    /// It reads level 4.
+    /// Reads format level 4.
     Fifth,
     This,
 }
@@ -40,7 +40,7 @@ impl Release {
     }
 }
 
-/// Hosts that have a release installed, and nothing running.
+/// Creates hosts that have a release installed but not running.
 pub fn hosts_of(release: Release, count: usize) -> Hosts {
     let mut hosts = Hosts::new(count);
     for host in 0..count {
@@ -50,10 +50,10 @@ pub fn hosts_of(release: Release, count: usize) -> Hosts {
     hosts
 }
 
-/// Without it, a node listens on the console's fixed port.
+/// Disables the console, which would otherwise listen on a fixed port.
 pub const NO_CONSOLE: &str = "[console]\nserve = \"off\"\n";
 
-/// Stops a node in order, and starts it with the program of another release.
+/// Stops a node gracefully, and starts it with the binary of another release.
 pub fn switch(hosts: &mut Hosts, host: usize, release: Release) {
     println!("host {host} changes to {release:?}");
     assert_eq!(hosts.signal(host, Signal::TERM), Some(0), "{}", hosts.log(host));

@@ -1,4 +1,4 @@
-//! Shared code of tests with their own servers: waiting, the accounts that servers run as, and certificates.
+//! Shared code for tests that run their own servers: wait helpers, service accounts and certificates.
 
 use std::{
     fs,
@@ -8,13 +8,13 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// The timeout of everything, even on a loaded machine.
+/// The timeout for every wait. It is long enough for a loaded machine.
 pub const PATIENCE: Duration = Duration::from_mins(1);
 /// The monitoring account's password.
 pub const MONITOR_PASSWORD: &str = "watching";
 pub const APPLICATION_PASSWORD: &str = "working";
 
-/// Waits until `done` returns something.
+/// Waits until `done` returns `Some`.
 #[track_caller]
 pub fn until<T>(what: &str, mut done: impl FnMut() -> Option<T>) -> T {
     let began = Instant::now();
@@ -27,15 +27,15 @@ pub fn until<T>(what: &str, mut done: impl FnMut() -> Option<T>) -> T {
     }
 }
 
-/// The directory of a cluster of servers, which refuse to run as root.
+/// The directory for a cluster of servers that refuse to run as root.
 pub struct Home {
     directory: tempfile::TempDir,
-    /// The user that they run as, if the tests run as root.
+    /// The user and group that the servers run as, if the tests run as root.
     pub user: Option<(u32, u32)>,
 }
 
 impl Home {
-    /// One for servers that run as the account `name`, which their Debian package creates.
+    /// Creates a directory for servers that run as the account `name`, which their Debian package creates.
     pub fn new(name: &str) -> Self {
         let directory = tempfile::Builder::new().prefix("postroad-servers").tempdir().unwrap();
         fs::set_permissions(directory.path(), fs::Permissions::from_mode(0o755)).unwrap();
@@ -53,14 +53,14 @@ impl Home {
         self.directory.path().join(name)
     }
 
-    /// Makes the servers the owner of a file.
+    /// Makes the servers' account the owner of a file.
     pub fn own(&self, path: &Path) {
         if let Some((user, group)) = self.user {
             std::os::unix::fs::chown(path, Some(user), Some(group)).unwrap();
         }
     }
 
-    /// A new authority, `ca.pem`, and its certificate for this host, `server.crt` with `server.key`.
+    /// Creates a CA (`ca.pem`) and a certificate that it issues for this host (`server.crt` and `server.key`).
     pub(crate) fn make_certificate(&self) {
         fs::write(self.path("names"), "subjectAltName=DNS:localhost,IP:127.0.0.1\n").unwrap();
         for arguments in [

@@ -1,4 +1,4 @@
-//! One node on loopback whose HTTP ingress leads to its own replicas, and clients that write the bytes themselves.
+//! One node on loopback whose HTTP ingress routes to its own replicas, and clients that send raw HTTP.
 
 use std::{
     fs::{self, Permissions},
@@ -17,7 +17,7 @@ use super::{
     ports, programs,
 };
 
-/// It answers with its port and what it was sent, unless the path asks for something else.
+/// A web server that responds with its port and the request that it received, unless the path selects another behavior.
 const SERVER: &str = r"#!/usr/bin/python3
 import base64, hashlib, http.server, json, os, time
 class Replica(http.server.BaseHTTPRequestHandler):
@@ -82,12 +82,12 @@ pub struct IngressSite {
 }
 
 impl IngressSite {
-    /// A node with these further lines in `[http]`.
+    /// Starts a node with these additional lines in `[http]`.
     pub fn start(settings: &str) -> Option<Self> {
         Self::start_on(Hosts::new(1), settings)
     }
 
-    /// The same on the first of these hosts.
+    /// Like [`Self::start`], on the first of these hosts.
     pub fn start_on(mut hosts: Hosts, settings: &str) -> Option<Self> {
         programs::find(&["python3", "curl"])?;
         let (plain, secure) = (ports::free_port(), ports::free_port());
@@ -113,7 +113,7 @@ impl IngressSite {
         Some(Self { hosts, plain, secure })
     }
 
-    /// Adds a workload at these addresses, and waits until both ports lead to it. Returns the port of its replica.
+    /// Adds a workload at these addresses, and waits until both ingress ports route to it. Returns its replica's port.
     pub fn add(&self, name: &str, addresses: &[&str]) -> u16 {
         let (port, server) = (ports::free_port(), self.hosts.path("server"));
         let from = addresses.join(" --from ams-1=");
@@ -130,7 +130,7 @@ impl IngressSite {
         port
     }
 
-    /// A connection without TLS from 127.0.0.`source`, on which these bytes are sent.
+    /// Connects without TLS from 127.0.0.`source`, and sends these bytes.
     pub fn send(&self, source: u8, bytes: impl AsRef<[u8]>) -> TcpStream {
         let socket = Socket::new(Domain::IPV4, Type::STREAM, None).unwrap();
         socket.bind(&SocketAddr::from(([127, 0, 0, source], 0)).into()).unwrap();
@@ -141,7 +141,7 @@ impl IngressSite {
         tcp
     }
 
-    /// A connection over HTTP/2 without TLS, whose client has sent a GET and read the head of the answer.
+    /// Opens an HTTP/2 connection without TLS, sends a GET request and reads the response headers.
     pub fn get_over_http2(&self, path: &str) -> TcpStream {
         const HEADERS: u8 = 1;
         // GET and http from the static table, then the host and the path as literals (RFC 7541).
@@ -157,12 +157,12 @@ impl IngressSite {
     }
 }
 
-/// An answer with its head.
+/// An HTTP response, including its headers.
 #[derive(Debug)]
 pub struct Answer(pub String);
 
 impl Answer {
-    /// Reads an answer that has a `Content-Length`.
+    /// Reads a response that has a `Content-Length`.
     #[track_caller]
     pub fn read(tcp: &mut TcpStream) -> Self {
         let (mut text, mut byte) = (String::new(), [0]);
@@ -181,12 +181,12 @@ impl Answer {
         fields.filter(|(known, _)| known.eq_ignore_ascii_case(name)).map(|(_, value)| value).collect()
     }
 
-    /// 0 if there is none.
+    /// The status code, or 0 if there is none.
     pub fn status(&self) -> u16 {
         self.0.split_whitespace().nth(1).and_then(|status| status.parse().ok()).unwrap_or(0)
     }
 
-    /// What the replica says that it was sent.
+    /// The request as the replica reports having received it.
     pub fn json(&self) -> Value {
         self.0.lines().find_map(|line| serde_json::from_str(line).ok().filter(Value::is_object)).unwrap_or_default()
     }

@@ -1,4 +1,5 @@
-//! A file as the rules see it: each line with comments and texts blanked out, and whether it belongs to a test.
+//! Loads source files for the lint rules. Each line is available with comments and string literals blanked out, and is
+//! marked if it is test code.
 
 use std::{
     fs,
@@ -7,32 +8,32 @@ use std::{
 
 /// One line.
 pub struct Line {
-    /// From 1.
+    /// The line number, starting at 1.
     pub number: usize,
-    /// As written.
+    /// The line as written.
     pub raw: String,
-    /// With comments and the content of texts replaced by spaces.
+    /// The line with comments and the contents of string literals replaced by spaces.
     pub code: String,
     /// Whether it belongs to a test.
     pub test: bool,
 }
 
-/// One file, by its path from the workspace's root.
+/// A source file.
 pub struct Source {
-    /// With `/` between its parts.
+    /// The path relative to the workspace root, with `/` as the separator.
     pub path: String,
     /// All lines.
     pub lines: Vec<Line>,
 }
 
-/// Directories that are not ours or not written by hand.
+/// Directories with generated or third-party files.
 const SKIPPED: &[&str] = &["target", ".git", "corpus", "artifacts"];
 
-/// Endings of files that the rules read.
+/// The extensions of the files that the rules check.
 const READ: &[&str] = &["rs", "toml", "md", "sh", "yml", "yaml"];
 
 impl Source {
-    /// A file from its content. A file that is a test as a whole is known by its place, or named in `test_modules`.
+    /// Parses a file. The whole file counts as test code if its path shows that, or if it is in `test_modules`.
     pub fn new(path: &str, text: &str, test_modules: &[String]) -> Self {
         let code =
             if Path::new(path).extension().is_some_and(|end| end == "rs") { blank(text) } else { text.to_owned() };
@@ -98,7 +99,7 @@ pub fn test_modules(path: &str, text: &str) -> Vec<String> {
     named.map(|name| format!("{directory}/{name}")).collect()
 }
 
-/// The lines, from 0, of items under `#[cfg(test)]`.
+/// The zero-based line ranges of items under `#[cfg(test)]`.
 fn test_spans(code: &str) -> Vec<std::ops::RangeInclusive<usize>> {
     let lines: Vec<&str> = code.lines().collect();
     let mut spans = Vec::new();
@@ -119,7 +120,7 @@ fn test_spans(code: &str) -> Vec<std::ops::RangeInclusive<usize>> {
     spans
 }
 
-/// `text` with comments and the content of texts and characters replaced by spaces; lines stay where they are.
+/// Replaces comments and the contents of string and character literals with spaces. Line numbers are preserved.
 pub fn blank(text: &str) -> String {
     let letters: Vec<char> = text.chars().collect();
     let mut code = String::with_capacity(text.len());
@@ -147,7 +148,7 @@ pub fn blank(text: &str) -> String {
     code
 }
 
-/// Whether a letter may stand in a name.
+/// Whether a character can be part of an identifier.
 pub fn in_word(letter: char) -> bool {
     letter.is_alphanumeric() || letter == '_'
 }
@@ -176,7 +177,7 @@ fn quoted(rest: &[char], quote: char) -> usize {
     (at + 1).min(rest.len())
 }
 
-/// The length of `r"…"` or `r#"…"#`; 0 if it is a name such as `r#type`.
+/// The length of the raw string `r"…"` or `r#"…"#`, or 0 for a raw identifier such as `r#type`.
 fn raw_text(rest: &[char]) -> usize {
     let hashes = rest[1..].iter().take_while(|letter| **letter == '#').count();
     if rest.get(1 + hashes) != Some(&'"') {

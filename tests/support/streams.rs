@@ -1,4 +1,5 @@
-//! What `workload exec` and `workload run` promise of their streams, for any workload that has a shell.
+//! Checks how `workload exec` and `workload run` handle their standard streams. Works with any workload that has a
+//! shell.
 
 use std::{
     fs::{self, File},
@@ -19,10 +20,10 @@ use rustix::{
 
 use super::hosts::{Hosts, PATIENCE};
 
-/// A script that only a kill ends.
+/// A script that only SIGKILL can stop.
 const STUBBORN: &str = "trap '' HUP TERM PIPE; echo ready; while :; do sleep 1; done";
 
-/// A command line up to its flags, such as `exec db`, and the host that it is given on.
+/// The start of a command line, such as `exec db`, and the host on which it runs.
 #[derive(Clone, Copy)]
 pub struct Streams<'a> {
     pub hosts: &'a Hosts,
@@ -30,7 +31,7 @@ pub struct Streams<'a> {
     pub line: &'a str,
 }
 
-/// The outside of a terminal, and the command that runs in it.
+/// The master side of a pseudoterminal, and the command that runs in it.
 pub struct Terminal {
     outside: File,
     inside: OwnedFd,
@@ -77,7 +78,7 @@ impl Terminal {
     }
 }
 
-/// A word by which a script's process is found on this machine.
+/// A unique argument that identifies a script's process on this machine.
 pub struct Mark(String);
 
 impl Mark {
@@ -115,7 +116,7 @@ impl Streams<'_> {
         self.command(flags, &["sh", "-c", script])
     }
 
-    /// What a script that has to succeed prints.
+    /// Runs a script, asserts that it succeeds, and returns its output.
     #[track_caller]
     pub fn says(self, flags: &str, script: &str) -> String {
         let output = self.shell(flags, script).output().unwrap();
@@ -123,7 +124,7 @@ impl Streams<'_> {
         String::from_utf8(output.stdout).unwrap()
     }
 
-    /// Starts a script that only a kill ends, and whose input stays open.
+    /// Starts a script that only SIGKILL can stop, and keeps its standard input open.
     pub fn stubborn(self, flags: &str) -> (Child, Mark) {
         let mark = Mark::new();
         let mut child = self.command(flags, &["sh", "-c", STUBBORN, &mark.0]).stdin(Stdio::piped()).spawn().unwrap();
@@ -133,7 +134,7 @@ impl Streams<'_> {
         (child, mark)
     }
 
-    /// Everything below, side by side.
+    /// Runs all the checks below concurrently.
     pub fn behave_as_with_docker(self) {
         thread::scope(|scope| {
             for check in [Self::pass_bytes, Self::have_a_terminal, Self::end_with_their_client] {
@@ -143,7 +144,7 @@ impl Streams<'_> {
     }
 
     pub fn pass_bytes(self) {
-        // More than all buffers on the way hold, with every byte, and with Docker's keys for detaching.
+        // The input exceeds all buffers on the path, and contains every byte value as well as Docker's detach keys.
         let noise = (0..8_u32 << 20).map(|index| (index.wrapping_mul(2_654_435_761) >> 24) as u8);
         let input: Vec<u8> = [16, 17].into_iter().chain(noise).collect();
         let mut child = self.shell("-i", r"cat; printf '\377\r\n' >&2; exit 42").stdin(Stdio::piped()).spawn().unwrap();
@@ -178,7 +179,7 @@ impl Streams<'_> {
         terminal.shows("is 31 97\r\n");
         assert!(terminal.is_raw());
         tcsetwinsize(&terminal.outside, Winsize { ws_row: 40, ws_col: 120, ws_xpixel: 0, ws_ypixel: 0 }).unwrap();
-        // It is not the client's controlling terminal.
+        // The signal is sent manually, because this is not the client's controlling terminal.
         kill_process(Pid::from_child(&terminal.child), Signal::WINCH).unwrap();
         terminal.shows("is 40 120");
         terminal.types("a\x10b\r");
@@ -197,7 +198,7 @@ impl Streams<'_> {
 
     fn end_with_their_client(self) {
         let (mut child, mark) = self.stubborn("-i");
-        // The news of the client's end is behind input that nobody reads.
+        // The notification that the client has exited is queued behind input that is never read.
         let mut stdin = child.stdin.take().unwrap();
         rustix::io::ioctl_fionbio(&stdin, true).unwrap();
         let mut has_room = true;
@@ -213,7 +214,7 @@ impl Streams<'_> {
     }
 }
 
-/// A cluster whose workloads are processes. Their keepers would outlive its nodes by minutes.
+/// A cluster with process workloads, whose keepers would otherwise outlive the nodes by minutes.
 pub struct Processes(pub Hosts);
 
 impl Processes {

@@ -1,4 +1,4 @@
-//! A host with a real systemd in namespaces of its own, which `systemd.sh` beside this file starts and removes.
+//! A host that runs a real systemd in its own namespaces. `systemd.sh` in this directory starts and removes the host.
 
 use std::{
     fs::{self, Permissions},
@@ -12,18 +12,18 @@ use std::{
 
 use super::{hosts::PATIENCE, paths, programs, skip::skip};
 
-/// Creates a cluster of one node, after `postroad` and its flags.
+/// The arguments that create a single-node cluster. They follow `postroad` and its global flags.
 pub const INIT: &str = "init harbour --name ams-1 --advertise 127.0.0.1:9443 --authority /tmp/authority \
                                --passphrase-file <(echo four random words)";
 
-/// The host, which has this program as `postroad`. It is gone when this is dropped.
+/// A host that has the binary under test installed as `postroad`. It is removed on drop.
 pub struct Systemd {
     script: Child,
     pid: String,
 }
 
 impl Systemd {
-    /// Nothing where this machine does not allow it.
+    /// Boots the host, or returns `None` if this machine does not support it.
     pub fn boot() -> Option<Self> {
         programs::find(&["systemctl", "unshare", "nsenter", "setpriv", "useradd", "python3"])?;
         if !rustix::process::geteuid().is_root() {
@@ -44,12 +44,13 @@ impl Systemd {
         Some(host)
     }
 
-    /// A file of the host, as this process reaches it. The path must have no symbolic link, which would lead outside.
+    /// Translates a path on the host for this process. It must not contain a symlink, which would resolve outside the
+    /// host.
     pub fn path(&self, path: &str) -> PathBuf {
         Path::new("/proc").join(&self.pid).join("root").join(path.trim_start_matches('/'))
     }
 
-    /// Writes a file with this mode, and the directories above it.
+    /// Writes a file with this mode, creating its parent directories.
     pub fn write(&self, path: &str, mode: u32, content: impl AsRef<[u8]>) {
         let path = self.path(path);
         fs::create_dir_all(path.parent().unwrap()).unwrap();
@@ -61,7 +62,7 @@ impl Systemd {
         let mut command = Command::new("timeout");
         command.env_clear().env("PATH", "/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin");
         command.args([&(PATIENCE * 2).as_secs().to_string(), "nsenter", "--all", "--target", &self.pid]);
-        // Only the host has that directory, whatever process has the pid by now.
+        // Only the host has this directory, so the check protects against a reused pid.
         command.args(["bash", "-ec", &format!("test -d /run/whole-proc; cd /\n{script}")]);
         command.stdin(Stdio::null()).output().unwrap()
     }
@@ -75,13 +76,13 @@ impl Systemd {
         said
     }
 
-    /// Runs lines of a shell as the host's root, all of which have to succeed, and returns their output.
+    /// Runs a shell script as root on the host, asserts that every command succeeds, and returns the output.
     #[track_caller]
     pub fn run(&self, script: &str) -> String {
         self.expect_success(script, &self.output(script))
     }
 
-    /// The same, again and again until they do.
+    /// Like [`Self::run`], but retries until the script succeeds.
     #[track_caller]
     pub fn until(&self, script: &str) -> String {
         let began = Instant::now();
@@ -94,7 +95,7 @@ impl Systemd {
         }
     }
 
-    /// Runs a command of `service`, and then the one that it advises after `label`. It returns all that the first said.
+    /// Runs a `service` command, and then the command that it recommends after `label`. Returns the first one's output.
     #[track_caller]
     pub fn follow(&self, script: &str, label: &str) -> String {
         let said = self.run(script);
@@ -102,9 +103,9 @@ impl Systemd {
         said
     }
 
-    /// Shuts the host down in order, and waits until it is.
+    /// Shuts the host down gracefully, and waits until it is off.
     pub fn shut_down(&self) {
-        // It may be killed before it has heard the answer.
+        // The command may be killed before it receives the response.
         self.output("systemctl exit");
         let began = Instant::now();
         while self.path("/").exists() {
@@ -114,7 +115,7 @@ impl Systemd {
     }
 }
 
-/// The command on the line that begins with `label`. A quoted line break is part of it.
+/// The command on the line that starts with `label`. It may include a quoted line break.
 #[track_caller]
 pub fn advice<'a>(said: &'a str, label: &str) -> &'a str {
     let (_, rest) = said.split_once(&format!("\n{label}")).unwrap_or_else(|| panic!("no {label} in {said}"));
@@ -130,7 +131,7 @@ pub fn first_step(said: &str) -> &str {
 
 impl Drop for Systemd {
     fn drop(&mut self) {
-        // This closes its standard input first.
+        // `wait` closes the script's standard input first.
         let _ = self.script.wait();
     }
 }

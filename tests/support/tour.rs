@@ -1,5 +1,5 @@
-//! A small cluster that has a little of everything, driven by the steps of `tests/contract/tour.txt`. Its nodes and its
-//! commands may be of different releases.
+//! A small cluster that uses a little of every feature, driven by the steps in `tests/contract/tour.txt`. The nodes and
+//! the CLI may come from different releases.
 
 pub mod http;
 pub mod script;
@@ -29,12 +29,12 @@ use super::{
     ports::free_address,
 };
 
-/// The bound of every wait, even on a loaded machine.
+/// The timeout for every wait. It is long enough for a loaded machine.
 pub const PATIENCE: Duration = Duration::from_mins(1);
 
 const PAUSE: Duration = Duration::from_millis(200);
 
-/// Every name in the cluster has a digit, which tells it from the name of a field.
+/// Every name in the cluster contains a digit, which distinguishes it from a field name.
 const NODES: [&str; 6] = ["ams-1", "ams-2", "fra-1", "par-1", "lon-1", "web-1"];
 
 /// A build of `postroad`.
@@ -43,7 +43,7 @@ pub struct Program {
     pub path: PathBuf,
     /// Whether it is the first release, which has no workloads, health servers, alerts or media.
     pub is_first: bool,
-    /// Whether it is the second release, which lacks some routes of the first.
+    /// Whether it is the second release, which is missing some routes that the first release has.
     is_second: bool,
     is_third: bool,
     is_fourth: bool,
@@ -76,7 +76,7 @@ impl Program {
         }
     }
 
-    /// The program with these words, and with nothing of this machine's environment.
+    /// Builds a command with these arguments, without inheriting this machine's environment.
     pub fn command(&self, words: &[&str]) -> Command {
         let mut words = words.to_vec();
         match words.first_mut() {
@@ -90,25 +90,25 @@ impl Program {
     }
 }
 
-/// What came of a step.
+/// The result of a step.
 #[derive(Debug, Default)]
 pub struct Outcome {
     /// The exit status of a command.
     pub exit: Option<i32>,
-    /// What was printed or answered, if that is JSON.
+    /// The output or response, if it is JSON.
     pub json: Value,
     pub text: String,
-    /// The requests to the node's API that it took.
+    /// The requests that the step sent to the node's API.
     pub exchanges: Vec<Exchange>,
 }
 
-/// The running cluster. Its processes end when this is dropped.
+/// The running cluster. Its processes are stopped on drop.
 pub struct Tour {
     directory: tempfile::TempDir,
     of_nodes: Program,
     of_commands: Program,
     processes: BTreeMap<String, Child>,
-    /// What stands for the braces in steps.
+    /// The values of the `{name}` placeholders in steps.
     values: BTreeMap<String, String>,
     api: Log,
     webhook: Log,
@@ -117,7 +117,7 @@ pub struct Tour {
 }
 
 impl Tour {
-    /// Writes the files of the cluster and starts what stands for other people's servers. No node runs yet.
+    /// Writes the cluster's files and starts the fake external servers. Does not start any node.
     pub fn new(of_nodes: Program, of_commands: Program) -> Self {
         let directory = tempfile::tempdir().unwrap();
         let databases = [MysqlNode::start("db-1", "PRIMARY", "db-2"), MysqlNode::start("db-2", "SECONDARY", "")];
@@ -161,8 +161,8 @@ impl Tour {
         write("tls.key", &pem("PRIVATE KEY", &made.signing_key.serialize_der()));
         write("passphrase", "four random words\n");
         write("invalid.toml", "[node]\nname = 1\n");
-        // A replica must have its port, and all hosts share one network, so each borrows the web servers' sockets. It
-        // stops by itself once the cluster's files are gone.
+        // A replica must hold its own port, but all hosts share one network, so each replica borrows the web servers'
+        // sockets. It exits when the cluster's files are removed.
         write(
             "copy.sh",
             "python3 -c 'import signal, socket; lender = socket.socket(socket.AF_UNIX); \
@@ -213,12 +213,12 @@ impl Tour {
         self.directory.path().join(name)
     }
 
-    /// The text with a value for each `{name}`.
+    /// Substitutes the value of each `{name}` placeholder.
     pub fn fill(&self, text: &str) -> String {
         self.values.iter().fold(text.to_owned(), |text, (name, value)| text.replace(&format!("{{{name}}}"), value))
     }
 
-    /// The steps of a section that both programs can take.
+    /// The steps of a section that both binaries support.
     pub fn steps(&self, section: &str) -> Vec<Step> {
         let is_first = self.of_nodes.is_first || self.of_commands.is_first;
         let is_before_third = is_first || self.of_nodes.is_second || self.of_commands.is_second;
@@ -233,7 +233,8 @@ impl Tour {
         script::section(section).into_iter().filter(|step| !is_lacking(step)).collect()
     }
 
-    /// Takes the steps of a section. The requests of a command aside are among those of the steps beside it.
+    /// Runs the steps of a section. The requests of a background command are recorded with the steps that run
+    /// meanwhile.
     pub fn take_all(&mut self, section: &str) -> Vec<(Step, Outcome)> {
         let (mut taken, mut aside) = (Vec::new(), Vec::new());
         for step in self.steps(section) {
@@ -256,7 +257,7 @@ impl Tour {
         taken
     }
 
-    /// Takes a step, again and again if it waits for something, and fails unless it ends as the script says.
+    /// Runs a step, retrying if it waits for a condition. Fails unless the result is what the script expects.
     pub fn take(&mut self, step: &Step) -> Outcome {
         let deadline = Instant::now() + PATIENCE;
         loop {
@@ -283,7 +284,7 @@ impl Tour {
         }
     }
 
-    /// Takes a step once, whatever comes of it.
+    /// Runs a step once, without checking the result.
     pub fn attempt(&mut self, step: &Step) -> Outcome {
         let words = shlex::split(&self.fill(&step.line)).unwrap();
         let words: Vec<&str> = words.iter().map(String::as_str).collect();
@@ -328,7 +329,7 @@ impl Tour {
         outcome
     }
 
-    /// The command of a step. What works on the node's files or keys is done by the node's own program.
+    /// Builds the command for a step. Commands that access the node's files or keys use the node's own binary.
     fn request(&self, step: &Step) -> Command {
         let words = shlex::split(&self.fill(&step.line)).unwrap();
         let words: Vec<&str> = words.iter().map(String::as_str).collect();
@@ -347,7 +348,7 @@ impl Tour {
         command
     }
 
-    /// Opens a connection that stays, and sees that an answer comes through it.
+    /// Opens a long-lived connection, and checks that a response arrives on it.
     fn open_flow(&mut self, address: &str) -> std::io::Result<()> {
         let mut tcp = TcpStream::connect(address)?;
         tcp.set_read_timeout(Some(PATIENCE))?;
@@ -366,7 +367,7 @@ fn outcome_of(command: &mut Command) -> Outcome {
 }
 
 fn end(process: &mut Child) {
-    // It may have ended by itself, as a node does that leaves.
+    // The process may already have exited, as a node does when it leaves the cluster.
     let _ = process.kill();
     let _ = process.wait();
 }

@@ -1,11 +1,11 @@
-//! Waiting until something holds.
+//! Polls until a condition is true.
 
 use std::{
     thread,
     time::{Duration, Instant},
 };
 
-/// The timeout of everything, even on a loaded machine.
+/// The timeout for every wait. It is long enough for a loaded machine.
 pub const PATIENCE: Duration = Duration::from_secs(90);
 
 #[track_caller]

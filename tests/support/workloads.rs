@@ -1,4 +1,4 @@
-//! A cluster whose hosts run workloads, and a web server as one.
+//! A cluster whose hosts run workloads, and a web server to use as a workload.
 
 use std::{
     fs::{self, Permissions},
@@ -14,7 +14,7 @@ use super::hosts::{Hosts, PATIENCE};
 /// The names of the hosts; all are relays and run workloads.
 pub const NAMES: [&str; 3] = ["ams-1", "fra-1", "par-1"];
 
-/// A web server that tells everybody its epoch.
+/// A web server that responds with its epoch.
 pub const SERVER: &str = "#!/usr/bin/python3
 import http.server, os
 class Epoch(http.server.BaseHTTPRequestHandler):
@@ -30,12 +30,13 @@ pub fn node_of(workload: &Value) -> &str {
     workload["status"]["copies"][0]["node"].as_str().unwrap_or_default()
 }
 
-/// A control node, and two hosts that have not joined yet. Each runs workloads, of which `program` is one.
+/// Creates a control node and two hosts that have not joined yet. All can run workloads, and `program` is installed as
+/// the script `api`.
 pub fn cluster(program: &str) -> Hosts {
     cluster_on(Hosts::new(NAMES.len()), program)
 }
 
-/// The same on these hosts.
+/// Like [`cluster`], on these hosts.
 pub fn cluster_on(mut hosts: Hosts, program: &str) -> Hosts {
     for host in 0..NAMES.len() {
         hosts.configure(host, "[workload]\nrun = \"on\"\n");
@@ -47,14 +48,14 @@ pub fn cluster_on(mut hosts: Hosts, program: &str) -> Hosts {
     hosts
 }
 
-/// Has the other hosts join as relays.
+/// Joins the other hosts as relays.
 pub fn join_relays(hosts: &mut Hosts) {
     for (host, name) in NAMES.iter().enumerate().skip(1) {
         hosts.join_as(host, name, "relay");
     }
 }
 
-/// The number with which a server answers a request there: its epoch, if it is [`SERVER`].
+/// Sends a request to `port` and parses the response as a number. For [`SERVER`], that is its epoch.
 pub fn ask(port: u16) -> Option<u64> {
     let mut tcp = TcpStream::connect(("127.0.0.1", port)).ok()?;
     tcp.set_read_timeout(Some(PATIENCE)).ok()?;

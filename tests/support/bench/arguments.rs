@@ -1,8 +1,8 @@
-//! The command line of a bench: the names of steps, and `quick`.
+//! Parses the arguments of a benchmark, which are step names and the word `quick`.
 
 use std::process::ExitCode;
 
-/// Calls `measure` with the steps that were named, or with all, and with whether they are to be short.
+/// Calls `measure` with the selected steps (all by default) and with whether `quick` was given.
 pub fn run(steps: &[&str], measure: impl FnOnce(&[&str], bool) -> Result<(), String>) -> ExitCode {
     // `cargo bench` adds a flag of its own.
     let words: Vec<String> = std::env::args().skip(1).filter(|word| !word.starts_with("--")).collect();

@@ -1,27 +1,28 @@
-//! The cost of processes: CPU time and memory, as the kernel counts them in `/proc`.
+//! Reads the CPU time and memory usage of processes from `/proc`.
 
 use std::{collections::BTreeMap, fs};
 
-/// Linux reports hundredths of a second on every architecture that we build for, whatever its own tick.
+/// Linux reports hundredths of a second on every architecture that we build for, regardless of its tick rate.
 const TICKS_PER_SECOND: f64 = 100.0;
 
 /// CPU time of one process in `/proc/PID/stat`.
 #[derive(Clone, Copy, Debug, PartialEq)]
 struct Stat {
     parent: u32,
-    /// User and system time, that of ended and reaped children included, in ticks.
+    /// User and system time in ticks, including that of reaped children.
     ticks: u64,
 }
 
-/// CPU seconds, user and system, that these processes and their descendants have used so far, including ended and
-/// reaped ones. A process that has ended counts as nothing, so compare only while all of them run.
+/// The user and system CPU seconds that these processes and their descendants have used, including reaped descendants.
+/// A listed process that has exited counts as zero, so only compare readings taken while all of them are running.
 pub fn cpu_seconds(pids: &[u32]) -> f64 {
     let all = all();
     let family: Vec<u32> = all.keys().copied().filter(|pid| descends(&all, *pid, pids)).collect();
     family.iter().map(|pid| all[pid].ticks as f64 / TICKS_PER_SECOND).sum()
 }
 
-/// The same by the scheduler's own count, which is exact; threads that have ended are left out of it.
+/// Like [`cpu_seconds`], but uses the scheduler's statistics, which are exact. Threads that have exited are not
+/// counted.
 pub fn exact_cpu_seconds(pids: &[u32]) -> f64 {
     let all = all();
     let family = all.keys().filter(|pid| descends(&all, **pid, pids));
@@ -38,7 +39,7 @@ pub fn resident_bytes(pids: &[u32]) -> u64 {
     memory(pids, "VmRSS:")
 }
 
-/// The same without the pages of files, such as the program, which processes share and the kernel can drop.
+/// Like [`resident_bytes`], but without file-backed pages such as the binary, which are shared and can be evicted.
 pub fn own_bytes(pids: &[u32]) -> u64 {
     memory(pids, "RssAnon:")
 }
@@ -56,7 +57,7 @@ fn all() -> BTreeMap<u32, Stat> {
 
 /// Whether `pid` is one of `ancestors` or descends from one.
 fn descends(all: &BTreeMap<u32, Stat>, mut pid: u32, ancestors: &[u32]) -> bool {
-    // The chain of parents is not read atomically, so a bound prevents an endless loop.
+    // The parent chain is not read atomically, so the loop is bounded in case it contains a cycle.
     for _ in 0..64 {
         if ancestors.contains(&pid) {
             return true;
@@ -69,7 +70,7 @@ fn descends(all: &BTreeMap<u32, Stat>, mut pid: u32, ancestors: &[u32]) -> bool 
     false
 }
 
-/// The line of `/proc/PID/stat`. The program's name is in parentheses and may contain anything.
+/// Parses `/proc/PID/stat`. The process name is in parentheses and may contain any character.
 fn parse(line: &str) -> Option<Stat> {
     let fields: Vec<&str> = line.get(line.rfind(')')? + 1..)?.split_whitespace().collect();
     let ticks = fields.get(11..15)?.iter().map(|field| field.parse::<u64>().ok()).sum::<Option<u64>>()?;

@@ -1,16 +1,16 @@
 //! Medians and quantiles of measurements.
 
-/// The value below which `share` of all lie, from 0 to 1; 0 if there are none.
+/// Returns the quantile for `share`, which is between 0 and 1. Returns 0 if there are no values.
 pub fn quantile(values: &[f64], share: f64) -> f64 {
     let mut sorted = values.to_vec();
     sorted.sort_by(f64::total_cmp);
     let last = sorted.len().saturating_sub(1);
-    // Rounded up: the p99 of few values is their largest.
+    // Round up, so that the p99 of a small sample is its maximum.
     let place = (last as f64 * share.clamp(0.0, 1.0)).ceil() as usize;
     sorted.get(place).copied().unwrap_or(0.0)
 }
 
-/// The middle value; 0 if there are none.
+/// Returns the median, or 0 if there are no values.
 pub fn median(values: &[f64]) -> f64 {
     quantile(values, 0.5)
 }

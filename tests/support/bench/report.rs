@@ -1,10 +1,10 @@
-//! The table and the JSON of a bench.
+//! Prints benchmark results as tables and as JSON.
 
 use std::fmt;
 
 use serde_json::{Map, Value, json};
 
-/// Rows of numbers for people.
+/// A human-readable table of results.
 #[derive(Debug, Default)]
 pub struct Table {
     rows: Vec<Vec<String>>,
@@ -32,7 +32,7 @@ impl fmt::Display for Table {
         for row in &self.rows {
             let mut line = String::new();
             for (place, (cell, width)) in row.iter().zip(&widths).enumerate() {
-                // Names to the left, numbers to the right.
+                // Names are left-aligned and numbers are right-aligned.
                 let cell = if place == 0 { format!("{cell:<width$}") } else { format!("  {cell:>width$}") };
                 line.push_str(&cell);
             }
@@ -42,7 +42,7 @@ impl fmt::Display for Table {
     }
 }
 
-/// All results of a bench: printed for people as they arrive, and for programs as one line at the end.
+/// The results of a benchmark. Tables are printed as they arrive, and one line of JSON is printed at the end.
 #[derive(Debug, Default)]
 pub struct Report {
     parts: Map<String, Value>,
@@ -50,7 +50,7 @@ pub struct Report {
 }
 
 impl Report {
-    /// One part: its table now, its JSON at the end.
+    /// Prints the table of one part, and stores its JSON for the end.
     pub fn part(&mut self, name: &str, title: &str, table: &Table, json: Value) {
         println!("{title}\n\n{table}");
         self.parts.insert(name.to_owned(), json);
@@ -67,7 +67,7 @@ impl Report {
         }
     }
 
-    /// The JSON of all parts, on one line.
+    /// Prints the missed goals, and then the JSON of all parts on one line.
     pub fn finish(self) {
         if !self.missed.is_empty() {
             println!("\nMissed:\n  {}", self.missed.join("\n  "));

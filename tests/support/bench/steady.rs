@@ -1,19 +1,19 @@
-//! Detects whether the machine was busy with something else during a step, and repeats the step then.
+//! Detects CPU steal time during a benchmark step, and repeats the step if the machine was too busy.
 
 use std::fs;
 
-/// A step is repeated when the hypervisor took more than this share of the machine's time.
+/// A step is repeated if steal time exceeds this fraction of the machine's CPU time.
 const STEAL_MAX: f64 = 0.05;
 
-/// How often a step is tried before its last results are used with a warning.
+/// The maximum number of attempts. After that, the last results are used with a warning.
 const ATTEMPTS: u32 = 4;
 
-/// The results, and how much of the machine was missing meanwhile.
+/// The results of a step, and the steal time while it ran.
 #[derive(Clone, Copy, Debug)]
 pub struct Steady<T> {
     /// The results.
     pub value: T,
-    /// The share of the machine's time that the hypervisor gave to others.
+    /// The fraction of the machine's CPU time that the hypervisor gave to other guests.
     pub steal: f64,
 }
 
@@ -28,13 +28,13 @@ impl Machine {
     fn now() -> Self {
         let stat = fs::read_to_string("/proc/stat").expect("every Linux has /proc/stat");
         let fields = stat.lines().next().unwrap_or_default().split_whitespace().skip(1);
-        // The time of guests is included in that of users.
+        // Guest time is already included in user time.
         let fields: Vec<u64> = fields.take(8).map(|field| field.parse().unwrap_or(0)).collect();
         Self { total: fields.iter().sum(), steal: fields.get(7).copied().unwrap_or(0) }
     }
 }
 
-/// Measures a step, and repeats it if the hypervisor took too much of the machine.
+/// Measures a step, and repeats it if the steal time was too high.
 pub fn steady<T>(what: &str, mut step: impl FnMut() -> Result<T, String>) -> Result<Steady<T>, String> {
     let mut attempt = 1;
     loop {

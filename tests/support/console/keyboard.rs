@@ -1,4 +1,4 @@
-//! An operator who uses the console in a browser, by keyboard alone. Scripts only look at the page.
+//! Operates the console in a browser using only the keyboard. Scripts are only used to inspect the page.
 
 use std::{
     fs,
@@ -21,10 +21,10 @@ pub const PHONE: Mode = Mode { dark: false, width: 390, height: 844 };
 /// An operation may wait until a revision is proven, which takes a minute by default.
 const PATIENCE: Duration = Duration::from_mins(3);
 
-/// More than any page of the tests has links and inputs.
+/// Exceeds the number of links and inputs on any page in the tests.
 const TABS_MAX: usize = 300;
 
-/// How many pixels the page, or its open dialog, is too wide.
+/// The horizontal overflow of the page or its open dialog, in pixels.
 const OVERFLOW: &str = "const parts = [document.documentElement, ...document.querySelectorAll('dialog[open]')]; \
                         return Math.max(...parts.map(part => part.scrollWidth - part.clientWidth))";
 
@@ -34,7 +34,7 @@ pub struct Operator {
 }
 
 impl Operator {
-    /// Opens the address that `console --web` has printed.
+    /// Opens the URL printed by `console --web`.
     #[track_caller]
     pub fn open(operator_url: &str, mode: Mode) -> Self {
         let mut operator = Self { browser: Browser::start(), mode };
@@ -55,7 +55,7 @@ impl Operator {
         }
     }
 
-    /// Waits until an element with this selector has this text in it.
+    /// Waits until an element that matches `selector` contains `text`.
     #[track_caller]
     pub fn sees(&mut self, selector: &str, text: &str) {
         self.until(&format!("{}.some(element => element.textContent.includes({}))", all(selector), json!(text)));
@@ -88,7 +88,7 @@ impl Operator {
         panic!("Tab does not reach {selector}\n{}", self.whole_page());
     }
 
-    /// Goes to an element, and presses these keys there.
+    /// Focuses an element and presses these keys.
     #[track_caller]
     pub fn keys_at(&mut self, selector: &str, keys: &str) {
         self.reach(selector);
@@ -103,7 +103,7 @@ impl Operator {
         self.assert_fits();
     }
 
-    /// Presses a button of an operation. `of` is a part of its query.
+    /// Presses the button of an operation to open its form. `of` is part of the button's query string.
     #[track_caller]
     pub fn open_form(&mut self, operation: &str, of: &str) {
         let query = if of.is_empty() { String::new() } else { format!("[href*='={of}']") };
@@ -112,7 +112,7 @@ impl Operator {
         self.assert_fits();
     }
 
-    /// Replaces the text of an input, which Tab has selected, or chooses from a list.
+    /// Replaces the text of an input, which Tab has selected, or chooses an option from a list.
     #[track_caller]
     pub fn fill(&mut self, input: &str, text: &str) {
         let selector = format!("dialog[open] [name='{input}']");
@@ -132,7 +132,7 @@ impl Operator {
         self.keys_at(&format!("dialog[open] button[value='{button}']"), "\n");
     }
 
-    /// Waits until the command of the form asks, and returns its question.
+    /// Waits until the form's command asks for confirmation, and returns the prompt.
     #[track_caller]
     pub fn question(&mut self) -> String {
         self.until("document.querySelector('dialog[open] :is(.question:not([hidden]), .outcome.good, .outcome.bad)')");
@@ -152,7 +152,7 @@ impl Operator {
         self.text_of("dialog[open] .output")
     }
 
-    /// Waits for that too, and closes the form.
+    /// Waits until the form's command has succeeded, and closes the form.
     #[track_caller]
     pub fn finish(&mut self) {
         self.succeeded();
@@ -160,7 +160,7 @@ impl Operator {
         self.until("!document.querySelector('dialog[open]')");
     }
 
-    /// Searches the log on a workload's page, and returns the line that is marked.
+    /// Searches the log on a workload's page, and returns the highlighted line.
     #[track_caller]
     pub fn find_in_log(&mut self, text: &str) -> String {
         self.sees(".log pre", text);
@@ -170,7 +170,7 @@ impl Operator {
         self.text_of(".log .here")
     }
 
-    /// On a workload's page, returns it to the revision before.
+    /// Rolls a workload back to its previous revision from the workload's page.
     #[track_caller]
     pub fn roll_back(&mut self, workload: &str) {
         self.open_form("workload/rollback", workload);
@@ -179,7 +179,7 @@ impl Operator {
         self.finish();
     }
 
-    /// On the overview, invites a host as a relay, and runs the command of the dialog there.
+    /// Invites a host as a relay from the overview page, and runs the command that the dialog shows on that host.
     #[track_caller]
     pub fn add_relay(&mut self, hosts: &mut Hosts, host: usize, name: &str) {
         self.open_form("relay/add", "");
@@ -190,7 +190,7 @@ impl Operator {
         self.assert_fits();
         let output = self.text_of("dialog[open] .output");
         let command = output.lines().find(|line| line.contains(" postroad join ")).expect("the dialog has a command");
-        // The bed starts the node itself, so that it can end it.
+        // The test environment starts the node itself, so that it can stop it later.
         hosts.say(host, &command.replace(" postroad ", " ").replace(" --run", "")).done();
         hosts.start(host);
         self.sees("dialog[open] .outcome", &format!("The relay {name} is ready"));
@@ -198,14 +198,14 @@ impl Operator {
         self.finish();
     }
 
-    /// Nothing may need scrolling sideways.
+    /// Asserts that nothing needs horizontal scrolling.
     #[track_caller]
     pub fn assert_fits(&mut self) {
         let over = self.browser.number(OVERFLOW);
         assert!(over <= 0.0, "this is {over} pixels too wide\n{}", self.whole_page());
     }
 
-    /// Checks the width of the page as it is now, light and dark, wide and on a phone, and saves a picture of each.
+    /// Checks for overflow and saves a screenshot in both themes, at desktop and phone size.
     #[track_caller]
     pub fn take_pictures(&mut self, name: &str) {
         const HEIGHT: &str = "return document.querySelector('dialog[open]') ? 0 : document.body.scrollHeight";
@@ -223,12 +223,12 @@ impl Operator {
     }
 }
 
-/// An expression for the array of the elements with this selector.
+/// A JavaScript expression for the array of elements that match `selector`.
 fn all(selector: &str) -> String {
     format!("[...document.querySelectorAll({})]", json!(selector))
 }
 
-/// Saves what the browser shows in this mode, for people, in `tmp/console` of the build's directory.
+/// Saves a screenshot for manual inspection to `tmp/console` in the build directory.
 pub fn save_picture(browser: &mut Browser, name: &str, mode: Mode) {
     let pictures = paths::cache().join("console");
     fs::create_dir_all(&pictures).unwrap();

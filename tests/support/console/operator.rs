@@ -1,4 +1,4 @@
-//! An operator's requests to a console, as its script sends them.
+//! Sends an operator's requests to a console, the same way the console's script does.
 
 use std::{
     io::{BufRead as _, BufReader, Read as _, Write as _},
@@ -9,10 +9,10 @@ use serde_json::Value;
 
 use crate::{hosts::Hosts, wait::PATIENCE};
 
-/// The user who opens the consoles of the tests.
+/// The user who opens the console in tests.
 pub const USER: &str = "ann";
 
-/// The address with a key that `console --web` gives [`USER`] on a host.
+/// The URL, including a key, that `console --web` prints for [`USER`] on a host.
 #[track_caller]
 pub fn operator_url(hosts: &Hosts, host: usize) -> String {
     let output = hosts.command(host, &["--json", "console", "--web"]).env("USER", USER).output().unwrap();
@@ -20,17 +20,17 @@ pub fn operator_url(hosts: &Hosts, host: usize) -> String {
     answer["data"]["operator_url"].as_str().unwrap_or_else(|| panic!("{output:?}")).to_owned()
 }
 
-/// Somebody who sends requests to a console. An empty key or origin is left out of them.
+/// A client of the console. An empty key or origin is omitted from its requests.
 #[derive(Clone)]
 pub struct Caller {
-    /// As `http://127.0.0.1:PORT`.
+    /// The base URL, in the form `http://127.0.0.1:PORT`.
     pub console: String,
     origin: String,
     key: String,
 }
 
 impl Caller {
-    /// The console's own page, in a browser that has opened this address.
+    /// A caller that acts like the console's own page in a browser that has opened this URL.
     #[track_caller]
     pub fn at(operator_url: &str) -> Self {
         let (console, key) = operator_url.split_once("/#key=").expect("the address has a key");
@@ -55,14 +55,14 @@ impl Caller {
         self.send("POST", address, form)
     }
 
-    /// The name by which the console knows the key, or null for a reader.
+    /// The operator name that the console associates with the key, or null for a read-only client.
     #[track_caller]
     pub fn name(&self) -> Value {
         let answer: Value = serde_json::from_str(&self.post("/operator", "").text()).unwrap();
         answer["data"]["operator"].clone()
     }
 
-    /// Opens the form at an address, and returns what its main button sends beside the inputs.
+    /// Opens the form at `address`, and returns the fields that its main button submits in addition to the inputs.
     #[track_caller]
     pub fn open_form(&self, address: &str) -> String {
         let page = self.get(address).text();
@@ -71,7 +71,7 @@ impl Caller {
         format!("step=run&stamp={stamp}")
     }
 
-    /// Opens the form at an address, and sends it with these inputs.
+    /// Opens the form at `address`, and submits it with these inputs.
     #[track_caller]
     pub fn submit(&self, address: &str, inputs: &str) -> Answer {
         self.post(address, &format!("{}&{inputs}", self.open_form(address)))
@@ -79,7 +79,7 @@ impl Caller {
 
     fn send(&self, method: &str, address: &str, form: &str) -> Answer {
         let host = self.console.trim_start_matches("http://");
-        // With HTTP/1.0 a stream has no chunks, and ends with its connection.
+        // With HTTP/1.0, a streamed response is not chunked and ends when the connection closes.
         let mut lines = vec![
             format!("{method} {address} HTTP/1.0"),
             format!("Host: {host}"),
@@ -104,17 +104,17 @@ impl Caller {
     }
 }
 
-/// An answer whose body is still to be read.
+/// A response whose body has not been read yet.
 pub struct Answer {
     request: String,
     status: u16,
     body: BufReader<TcpStream>,
-    /// Those that were read, for the message of a failure.
+    /// The events read so far, for failure messages.
     events: String,
 }
 
 impl Answer {
-    /// The whole body of an answer that is no refusal.
+    /// Returns the complete body, and asserts that the status is 200.
     #[track_caller]
     pub fn text(mut self) -> String {
         let mut text = String::new();
@@ -125,7 +125,7 @@ impl Answer {
 
     #[track_caller]
     pub fn refused(self, status: u16, code: &str) {
-        // Checked first, since a stream that was wrongly opened would never end.
+        // Check the status first, because a stream that was opened by mistake would never end.
         assert_eq!(self.status, status, "{}", self.request);
         let answer: Value = serde_json::from_reader(self.body).unwrap();
         assert_eq!(answer["error"]["code"], code, "{}: {answer}", self.request);
@@ -146,7 +146,7 @@ impl Answer {
         }
     }
 
-    /// Waits for the end of the command, which must have done its work.
+    /// Waits for the command to finish, and asserts that it succeeded.
     #[track_caller]
     pub fn done(mut self) {
         let ended = self.event("ended");

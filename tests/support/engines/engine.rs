@@ -1,4 +1,4 @@
-//! One host of a bed and its container engine. `host.sh` beside this file makes the host and removes it.
+//! One host of a test environment, and its container engine. `host.sh` in this directory creates and removes the host.
 
 use std::{
     env,
@@ -34,10 +34,10 @@ const CONTAINERD: &str = r#"version = 2
 disabled_plugins = ["io.containerd.grpc.v1.cri", "io.containerd.internal.v1.opt"]
 "#;
 
-/// It is on the host's disk, because the engine reports its path, and tests of images use that outside the host.
+/// The socket is on the host's disk, because the engine reports its path and the image tests use it outside the host.
 const CONTAINERD_SOCKET: &str = "containerd.sock";
 
-/// Podman's default limits need rights and controllers that a test machine may lack.
+/// Podman's default limits need privileges and cgroup controllers that a test machine may not have.
 const PODMAN: &str = r#"[containers]
 default_ulimits = ["nofile=1024:1024", "nproc=1024:1024"]
 pids_limit = 0
@@ -52,11 +52,11 @@ runtime = "runc"
 pub struct Setup {
     pub product: Product,
     pub cgroups: Cgroups,
-    /// Further arguments of the engine, such as `--live-restore`.
+    /// Additional arguments for the engine, such as `--live-restore`.
     pub arguments: Vec<String>,
     /// A directory whose programs replace this machine's, such as those of a newer engine.
     pub programs: Option<PathBuf>,
-    /// Lines of a shell that run at each boot before the engine starts, such as those that mount disks.
+    /// A shell script that runs on each boot before the engine starts, for example to mount disks.
     pub at_boot: Option<&'static str>,
 }
 
@@ -71,16 +71,16 @@ pub enum Product {
 
 #[derive(Clone, Copy, Default)]
 pub enum Cgroups {
-    /// Version 2 alone. On a machine that has both versions it has no controllers, so limits have no effect.
+    /// Only cgroup version 2. On a machine that uses both versions it has no controllers, so limits have no effect.
     #[default]
     Unified,
-    /// The versions that this machine has, with working limits.
+    /// The cgroup versions that this machine uses, with working limits.
     Machine,
 }
 
 #[derive(Default)]
 struct Processes {
-    /// `host.sh`, and the pid of a process of the host.
+    /// The running `host.sh`, and the pid of a process inside the host.
     host: Option<(Child, String)>,
     containerd: Option<Child>,
     engine: Option<Child>,
@@ -94,7 +94,8 @@ pub struct Engine {
     processes: Mutex<Processes>,
 }
 
-/// The Compose tool, or nothing with a printed reason. A host has it as `docker-compose` and `docker compose`.
+/// Finds the Compose tool, or prints a skip notice and returns `None`. Hosts provide the tool as both `docker-compose`
+/// and `docker compose`.
 pub fn compose_tool() -> Option<PathBuf> {
     let tool = find_compose();
     if tool.is_none() {
@@ -112,7 +113,7 @@ fn quote(word: &OsStr) -> String {
 }
 
 impl Engine {
-    /// Writes the host's disk.
+    /// Creates the files on the host's disk.
     pub(super) fn new(hosts: &Hosts, host: usize, setup: Setup) -> Self {
         let (directory, networks) = (hosts.path(&format!("engine-{host}")), hosts.networks());
         let engine = Self { directory, networks, host, setup, processes: Mutex::default() };
@@ -131,7 +132,7 @@ impl Engine {
         engine
     }
 
-    /// Gives shells on the host a `postroad` that uses the host's node.
+    /// Installs a `postroad` wrapper on the host that talks to the host's node.
     pub(super) fn install_postroad(&self, hosts: &Hosts) {
         let command = hosts.command(self.host, &[]);
         let variables = command.get_envs().map(|(key, value)| format!("{}={}", key.display(), quote(value.unwrap())));
@@ -139,10 +140,10 @@ impl Engine {
         self.install("postroad", &format!("#!/bin/sh\nexec env {} \"$@\"\n", words.join(" ")));
     }
 
-    /// Puts a script first in the host's `PATH`, such as a credential helper.
+    /// Installs a script, such as a credential helper, at the front of the host's `PATH`.
     pub fn install(&self, name: &str, script: &str) {
         let path = self.path("bin").join(name);
-        // It may be a link to a program of this machine.
+        // The path may be a symlink to a program on this machine.
         let _ = fs::remove_file(&path);
         fs::write(&path, script).unwrap();
         fs::set_permissions(path, Permissions::from_mode(0o755)).unwrap();
@@ -156,7 +157,8 @@ impl Engine {
         self.setup.product
     }
 
-    /// A file on the host's disk, which has the same path for the test. `client` is the host's `DOCKER_CONFIG`.
+    /// The path of a file on the host's disk, valid both in the host and in the test. `client` is the host's
+    /// `DOCKER_CONFIG`.
     pub fn path(&self, name: &str) -> PathBuf {
         self.directory.join(name)
     }
@@ -170,7 +172,7 @@ impl Engine {
         self.processes().host.as_ref().expect("the host has power").1.clone()
     }
 
-    /// How the test reaches a path that only the host has, such as one below `/run` or `/sys/fs/cgroup`.
+    /// Translates a path that exists only inside the host, such as one under `/run` or `/sys/fs/cgroup`, for the test.
     pub fn inside(&self, path: &str) -> PathBuf {
         Path::new("/proc").join(self.host_pid()).join("root").join(path.trim_start_matches('/'))
     }
@@ -179,15 +181,16 @@ impl Engine {
         String::from_utf8_lossy(&fs::read(self.path("log")).unwrap_or_default()).into_owned()
     }
 
-    /// A program on the host, with `DOCKER_HOST` set. It keeps its pid, and ends with the host at the latest.
+    /// Builds a command that runs on the host with `DOCKER_HOST` set. The program keeps the pid of the spawned process,
+    /// and does not outlive the host.
     pub fn command(&self, program: impl AsRef<OsStr>) -> Command {
         let mut command = Command::new(self.path("enter"));
         command.env_clear().env("HOME", &self.directory).current_dir(&self.directory).arg(program).stdin(Stdio::null());
         command
     }
 
-    /// Runs lines of a shell on the host, in the directory of [`Self::path`]. It returns their output, or all that they
-    /// printed if a line failed.
+    /// Runs a shell script on the host, in the directory of [`Self::path`]. Returns its standard output, or all of its
+    /// output as an error if a command fails.
     pub fn try_run(&self, script: &str) -> Result<String, String> {
         let limit = (2 * PATIENCE).as_secs().to_string();
         let output = self.command("timeout").args([&limit, "bash", "-ec", script]).output().unwrap();
@@ -196,7 +199,7 @@ impl Engine {
         if output.status.success() { Ok(said) } else { Err(format!("{}\n{said}\n{errors}", output.status)) }
     }
 
-    /// The same for lines that have to succeed.
+    /// Like [`Self::try_run`], but panics if the script fails.
     #[track_caller]
     pub fn run(&self, script: &str) -> String {
         match self.try_run(script) {
@@ -205,18 +208,19 @@ impl Engine {
         }
     }
 
-    /// Sends a request to the engine, and does not wait: a hung engine carries it out later.
+    /// Sends a request to the engine without waiting for the response. A hung engine executes it later.
     pub fn send(&self, method: &str, path: &str, body: &[u8]) -> io::Result<Request> {
         let mut stream = UnixStream::connect(self.socket())?;
         stream.set_read_timeout(Some(2 * PATIENCE))?;
         stream.set_write_timeout(Some(2 * PATIENCE))?;
-        // An answer to HTTP/1.0 has no chunks, and ends with its connection.
+        // An HTTP/1.0 response is not chunked and ends when the connection closes.
         let headers = format!("Host: engine\r\nContent-Type: application/json\r\nContent-Length: {}", body.len());
         stream.write_all(&[format!("{method} {path} HTTP/1.0\r\n{headers}\r\n\r\n").as_bytes(), body].concat())?;
         Ok(Request(stream))
     }
 
-    /// The status and the answer of a request. It is much cheaper than the `docker` command. A null body is left out.
+    /// Calls the engine's API, which is much cheaper than running `docker`, and returns the status and the response
+    /// body. A null request body is omitted.
     #[track_caller]
     pub fn api(&self, method: &str, path: &str, body: &Value) -> (u16, Value) {
         let body = if body.is_null() { String::new() } else { body.to_string() };
@@ -226,11 +230,11 @@ impl Engine {
         }
     }
 
-    /// What `docker inspect` says of a container, or null if there is none.
+    /// The `docker inspect` output for a container, or null if it does not exist.
     #[track_caller]
     pub fn inspect(&self, container: &str) -> Value {
         let (status, answer) = self.api("GET", &format!("/containers/{container}/json"), &Value::Null);
-        // Podman answers 500 for a container that it removes at that moment.
+        // Podman returns 500 for a container that it is currently removing.
         assert!(
             matches!(status, 200 | 404) || answer["cause"] == "no such container",
             "{container}: {status} {answer}"
@@ -238,7 +242,7 @@ impl Engine {
         if status == 200 { answer } else { Value::Null }
     }
 
-    /// All containers, the stopped ones too, as the engine lists them.
+    /// Lists all containers, including stopped ones.
     #[track_caller]
     pub fn containers(&self) -> Vec<Value> {
         let (status, answer) = self.api("GET", "/containers/json?all=1", &Value::Null);
@@ -246,7 +250,7 @@ impl Engine {
         answer.as_array().unwrap().clone()
     }
 
-    /// The sorted names of the containers that run, apart from the holder of the volumes.
+    /// The sorted names of the running containers, except for the container that holds the volumes.
     #[track_caller]
     pub fn running(&self) -> Vec<String> {
         let name = |container: &Value| container["Names"][0].as_str().unwrap().trim_start_matches('/').to_owned();
@@ -263,7 +267,7 @@ impl Engine {
         assert!(status == 200 && answer.to_string().contains("Loaded image"), "{}: {status} {answer}", image.name());
     }
 
-    /// The engine and its containerd stand still. Connections are still accepted, and containers run on.
+    /// Freezes the engine and its containerd. Connections are still accepted, and containers keep running.
     pub fn hang(&self) {
         self.signal(Signal::STOP);
     }
@@ -279,12 +283,12 @@ impl Engine {
         }
     }
 
-    /// The engine crashes. Its containers run on.
+    /// Crashes the engine. Its containers keep running.
     pub fn kill(&self) {
         self.end(Signal::KILL);
     }
 
-    /// The engine ends in order. Without `--live-restore` it stops its containers first.
+    /// Stops the engine gracefully. Without `--live-restore`, it stops its containers first.
     pub fn stop(&self) {
         self.end(Signal::TERM);
     }
@@ -296,13 +300,13 @@ impl Engine {
         engine.wait().unwrap();
     }
 
-    /// Stops the engine in order, and starts it again.
+    /// Stops the engine gracefully and starts it again.
     pub fn restart(&self) {
         self.stop();
         self.start();
     }
 
-    /// Starts the engine after it has ended, and waits until it answers.
+    /// Starts a stopped engine and waits until it responds.
     pub fn start(&self) {
         let address = format!("unix://{}", self.socket().display());
         let mut command = match self.setup.product {
@@ -349,7 +353,7 @@ impl Engine {
             Cgroups::Unified => "unified",
             Cgroups::Machine => "machine",
         });
-        // In a process group of its own, it outlives a test that is interrupted, and cleans up.
+        // A separate process group lets the script outlive an interrupted test and clean up.
         let mut script = command.process_group(0).stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
         let mut pid = String::new();
         BufReader::new(script.stdout.take().unwrap()).read_line(&mut pid).unwrap();
@@ -388,11 +392,11 @@ impl Drop for Engine {
     }
 }
 
-/// A request that an engine has been sent. Dropping it closes its connection.
+/// A request that has been sent to an engine. Dropping it closes the connection.
 pub struct Request(UnixStream);
 
 impl Request {
-    /// The status and the body: as JSON if it is that, and else as a string.
+    /// Returns the status and the body. The body is parsed as JSON if possible, and is a string otherwise.
     pub fn answer(mut self) -> io::Result<(u16, Value)> {
         let mut bytes = Vec::new();
         self.0.read_to_end(&mut bytes)?;

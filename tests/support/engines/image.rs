@@ -1,4 +1,4 @@
-//! Images made from this machine's static busybox, without an engine. The same calls give the same digests.
+//! Builds container images from this machine's static busybox, without an engine. The digests are reproducible.
 
 use std::{fs, process::Command, sync::LazyLock};
 
@@ -25,20 +25,21 @@ static BUSYBOX: LazyLock<Vec<u8>> = LazyLock::new(|| {
     layer.into_inner().unwrap()
 });
 
-/// A web server on port 80. `/` is the file `/www/index.html`, and `/epoch` is the replica's epoch. It ends at SIGTERM.
+/// A web server on port 80 that serves `/www/index.html` at `/` and the replica's epoch at `/epoch`. It exits on
+/// SIGTERM.
 const WEB: &str = "trap 'exit 0' TERM; echo \"$POSTROAD_EPOCH\" >/www/epoch; httpd -f -p 80 -h /www & wait $!";
 
 #[derive(Clone)]
 pub struct Image {
     name: String,
-    /// Archives, the lowest first.
+    /// The layer archives, lowest first.
     layers: Vec<Vec<u8>>,
     config: Value,
     architecture: String,
 }
 
 impl Image {
-    /// A shell and its tools, in one layer of 2 MB. The name has a tag, as in `web:1`.
+    /// An image with a shell and its tools in a single 2 MB layer. The name must have a tag, as in `web:1`.
     pub fn busybox(name: &str) -> Self {
         let architecture = match std::env::consts::ARCH {
             "x86_64" => "amd64",
@@ -49,23 +50,23 @@ impl Image {
         Self { name: name.to_owned(), layers: vec![BUSYBOX.clone()], config, architecture: architecture.to_owned() }
     }
 
-    /// The files of this archive, such as those of a distribution, in place of busybox.
+    /// An image based on this archive, such as a distribution's root file system, instead of busybox.
     pub fn of_root(name: &str, archive: Vec<u8>) -> Self {
         Self { layers: vec![archive], ..Self::busybox(name) }.set("Env", json!(["PATH=/usr/sbin:/usr/bin"]))
     }
 
-    /// A web server on port 80 that answers `/` with `page`, and `/epoch` with its epoch and a line break.
+    /// A web server on port 80 that returns `page` for `/`, and its epoch followed by a newline for `/epoch`.
     pub fn web(name: &str, page: &str) -> Self {
         Self::busybox(name).layer(&[("/www/index.html", page)]).script(WEB).set("ExposedPorts", json!({ "80/tcp": {} }))
     }
 
-    /// The same image under another name, as the base of a next version.
+    /// The same image under another name, to use as the base of the next version.
     #[must_use]
     pub fn renamed(&self, name: &str) -> Self {
         Self { name: name.to_owned(), ..self.clone() }
     }
 
-    /// Adds a layer with these files, which everybody may read and execute.
+    /// Adds a layer with these files, which are world-readable and executable.
     #[must_use]
     pub fn layer(mut self, files: &[(&str, impl AsRef<[u8]>)]) -> Self {
         let mut layer = Builder::new(Vec::new());
@@ -76,7 +77,7 @@ impl Image {
         self
     }
 
-    /// Adds a layer with so many bytes that do not compress, and that differ from seed to seed.
+    /// Adds a layer with `bytes` of incompressible data, which differs for each random seed.
     #[must_use]
     pub fn noise(self, seed: u64, bytes: usize) -> Self {
         let mut state = seed;
@@ -88,7 +89,7 @@ impl Image {
         self.layer(&[(format!("noise-{seed}").as_str(), content)])
     }
 
-    /// Makes these lines of a shell the image's command.
+    /// Sets this shell script as the image's command.
     #[must_use]
     pub fn script(self, script: &str) -> Self {
         self.set("Cmd", json!(["sh", "-c", script]))
@@ -101,7 +102,7 @@ impl Image {
         self
     }
 
-    /// Has the image claim another architecture, such as `riscv64`.
+    /// Makes the image declare another architecture, such as `riscv64`.
     #[must_use]
     pub fn architecture(self, architecture: &str) -> Self {
         Self { architecture: architecture.to_owned(), ..self }

@@ -1,8 +1,9 @@
-//! Hosts with the newest Docker that Debian has. `.ci/newer-engine` makes a directory of its programs, and
-//! `POSTROAD_NEWER_ENGINE` names that.
+//! Hosts that run the newest Docker available in Debian. `.ci/newer-engine` creates a directory with its binaries, and
+//! `POSTROAD_NEWER_ENGINE` points to that directory.
 //!
-//! `POSTROAD_IMAGE_STORE` gives that engine to every host that would have this machine's Docker: with `containerd` all
-//! have that image store, and with `mixed` the hosts with even numbers have the classic one.
+//! If `POSTROAD_IMAGE_STORE` is set, every host that would run this machine's Docker runs the newer engine instead.
+//! With `containerd`, all hosts use the containerd image store. With `mixed`, even-numbered hosts use the classic
+//! store.
 
 use std::{env, path::PathBuf};
 
@@ -15,7 +16,7 @@ pub enum ImageStore {
     Containerd,
 }
 
-/// A host with the newer engine, or nothing with a printed reason.
+/// The setup of a host with the newer engine. If that is unavailable, prints a skip notice and returns `None`.
 pub fn setup(store: ImageStore) -> Option<Setup> {
     let Some(programs) = programs() else {
         skip("POSTROAD_NEWER_ENGINE names no directory of .ci/newer-engine");
@@ -24,7 +25,7 @@ pub fn setup(store: ImageStore) -> Option<Setup> {
     Some(with_engine(Setup::default(), programs, store))
 }
 
-/// A host's setup with the engine that the environment asks for.
+/// Changes a host's setup to use the engine that the environment variables select.
 pub(super) fn apply_environment(setup: Setup, host: usize) -> Setup {
     let Ok(choice) = env::var("POSTROAD_IMAGE_STORE") else { return setup };
     if setup.product != Product::Docker || setup.programs.is_some() {

@@ -1,4 +1,4 @@
-//! As much HTTP as the tour needs: a client, a web server, and a proxy that notes what commands and nodes say.
+//! Minimal HTTP for the tour: a client, a web server, and a proxy that records the traffic between commands and nodes.
 
 use std::{
     io::{self, BufRead, BufReader, IoSlice, Read, Write},
@@ -17,7 +17,7 @@ use rustix::net::{SendAncillaryBuffer, SendAncillaryMessage, SendFlags, sendmsg}
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-/// A request with its answer.
+/// A request and its response.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Exchange {
     pub method: String,
@@ -27,7 +27,7 @@ pub struct Exchange {
     pub answer: Value,
 }
 
-/// A command with how it has ended, and with all that its node has answered.
+/// A command, its result, and all responses that it received from its node.
 #[derive(Serialize, Deserialize)]
 pub struct Recorded {
     pub line: String,
@@ -85,7 +85,7 @@ pub fn ask(mut stream: impl Read + Write, host: &str, method: &str, path: &str, 
     Message::read(&mut BufReader::new(stream))
 }
 
-/// Passes the requests at `socket` on to `node`. It ends with the tests' process.
+/// Forwards requests from `socket` to `node`, until the test process exits.
 pub fn proxy(socket: &Path, node: PathBuf, log: Log) {
     let listener = UnixListener::bind(socket).unwrap();
     let pass_on = move |client: UnixStream| {
@@ -96,11 +96,11 @@ pub fn proxy(socket: &Path, node: PathBuf, log: Log) {
         log.lock().unwrap().push(request.with(response.word(1).parse().unwrap(), &response.body));
         response.send(&client)
     };
-    // The command sees an error as a node that does not answer.
+    // If forwarding fails, the command sees a node that does not respond.
     thread::spawn(move || listener.incoming().for_each(|client| drop(client.and_then(&pass_on))));
 }
 
-/// Answers every request with `true`, and notes what is posted. It ends with the tests' process.
+/// Responds to every request with `true` and records POST requests, until the test process exits.
 pub fn web_server(posts: Log) -> TcpListener {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let shared = listener.try_clone().unwrap();
@@ -111,7 +111,7 @@ pub fn web_server(posts: Log) -> TcpListener {
                 let mut reader = BufReader::new(&client);
                 while let Ok(request) = Message::read(&mut reader) {
                     posts.lock().unwrap().extend((request.word(0) == "POST").then(|| request.with(200, "")));
-                    // A client that has left is noticed by the next read.
+                    // The next read detects a client that has disconnected.
                     let _ = (&client).write_all(b"HTTP/1.1 200 OK\r\nContent-Length: 4\r\n\r\ntrue");
                 }
             });
@@ -120,7 +120,7 @@ pub fn web_server(posts: Log) -> TcpListener {
     shared
 }
 
-/// Passes two listeners to whoever connects to `socket`. It ends with the tests' process.
+/// Passes two listeners to every process that connects to `socket`, until the test process exits.
 pub(crate) fn lend(socket: &Path, listeners: [TcpListener; 2]) {
     let lender = UnixListener::bind(socket).unwrap();
     thread::spawn(move || {

@@ -1,11 +1,11 @@
-//! The steps of `tests/contract/tour.txt`, whose first lines describe them.
+//! Parses the steps in `tests/contract/tour.txt`. The top of that file describes their syntax.
 
 use std::{fs, path::PathBuf};
 
 use super::Outcome;
 use crate::paths;
 
-/// A file of the contract.
+/// The path of a file in `tests/contract`.
 pub fn path(name: &str) -> PathBuf {
     paths::repository().join("tests/contract").join(name)
 }
@@ -26,26 +26,26 @@ pub fn section(name: &str) -> Vec<Step> {
 
 #[derive(Debug, Default)]
 pub struct Step {
-    /// Whether the first release lacks what it needs.
+    /// Whether the step needs a feature that the first release does not have.
     pub needs_second: bool,
-    /// Whether the nodes of the second release do.
+    /// Whether the step needs a feature that nodes of the second release do not have.
     pub is_lost_in_second: bool,
-    /// Whether the first two releases do.
+    /// Whether the step needs the third release or later.
     pub needs_third: bool,
-    /// Whether the first three releases do.
+    /// Whether the step needs the fourth release or later.
     pub needs_fourth: bool,
-    /// Whether the first four releases do.
+    /// Whether the step needs the fifth release or later.
     pub needs_fifth: bool,
-    /// Whether the first five releases do.
+    /// Whether the step needs the sixth release or later.
     pub needs_sixth: bool,
     pub node: String,
     pub line: String,
-    /// A pointer into the JSON, and the text of the value that it waits for; without a text, any value but null.
+    /// A JSON pointer and the value to wait for. If no value is given, any value except null matches.
     pub until: Option<(String, Option<String>)>,
-    /// Names for later steps, each with a pointer into the JSON.
+    /// Variables to set for later steps, each with a JSON pointer to its value.
     pub keeps: Vec<(String, String)>,
     pub fails: bool,
-    /// Whether the next steps begin while this command runs.
+    /// Whether this command runs in the background while the next steps start.
     pub is_aside: bool,
 }
 
