@@ -1,7 +1,7 @@
-//! How the API serves scripts and commands of earlier releases, and how it reads nodes of other releases.
+//! API compatibility with scripts and commands from earlier releases, and with nodes that run other releases.
 //!
 //! - `names`: the table of old names
-//! - [`tolerant`]: reading an answer that has more than this release knows
+//! - [`tolerant`]: deserializes responses that contain fields or values unknown to this release
 
 mod names;
 pub mod tolerant;
@@ -12,8 +12,8 @@ use serde_json::{Map, Value};
 use self::names::{ANSWERS, COMMANDS, OLD_METRICS, OLD_PAGES, OLD_PATHS, OLD_REQUEST_VALUES, Rule};
 use crate::Failure;
 
-/// How a node begins the refusal of a route, a page or a body that it does not know. The first releases have no code of
-/// their own for these, so the words are all that tells them from other wrong use, and they must stay.
+/// The prefixes of the error messages for an unknown route, page or request body. The first releases have no dedicated
+/// error code for these cases, so only the text distinguishes them from other usage errors. It must not change.
 #[doc(hidden)]
 pub const NO_ROUTE: &str = "the API has no";
 #[doc(hidden)]
@@ -23,7 +23,7 @@ pub const BAD_BODY: &str = "the body of";
 
 const PACKET_TEXT: &str = "fabric.packet_bytes_max of the two nodes bounds the size of packets";
 
-/// The parameter in a path, if a route's pattern matches it.
+/// Matches `path` against a route pattern and returns the path parameter.
 #[doc(hidden)]
 pub fn parameter<'a>(pattern: &str, path: &'a str) -> Option<&'a str> {
     let Some((before, braces)) = pattern.split_once('{') else { return (pattern == path).then_some("") };
@@ -35,7 +35,7 @@ pub fn parameter<'a>(pattern: &str, path: &'a str) -> Option<&'a str> {
     path.strip_prefix(before)?.strip_suffix(after).filter(|part| !part.contains('/'))
 }
 
-/// The path of an address in the form of the routes, and its query.
+/// Splits a URL into its path, in the form that route patterns use, and its query.
 pub(crate) fn split(address: &str) -> (&str, &str) {
     let (path, query) = address.split_at(address.find('?').unwrap_or(address.len()));
     (path.trim_matches('/').strip_prefix("api/").unwrap_or_default(), query)
@@ -46,28 +46,28 @@ fn rewritten(address: &str, from: &str, to: &str) -> Option<String> {
     Some(format!("/api/{}{query}", to.replace("{name}", parameter(from, path)?)))
 }
 
-/// The present address of a request, if it has an old one.
+/// Returns the current URL for a request that uses an old URL.
 #[doc(hidden)]
 pub fn new_address(method: &str, address: &str) -> Option<String> {
     OLD_PATHS.iter().filter(|(of, ..)| *of == method).find_map(|(_, old, new)| rewritten(address, old, new))
 }
 
-/// The address under which an older node has what it has just refused as unknown.
+/// Returns the old URL to retry with after an older node has rejected a request as unknown.
 #[doc(hidden)]
 pub fn old_address(method: &str, address: &str, refused: &Failure) -> Option<String> {
     let mut paths = OLD_PATHS.iter().filter(|(of, ..)| *of == method && is_unknown_request(refused));
     paths.find_map(|(_, old, new)| rewritten(address, new, old))
 }
 
-/// The body of a request to an old address with the present values.
+/// Converts the body of a request for an old URL to the current values.
 #[doc(hidden)]
 pub fn new_body(body: Vec<u8>) -> Vec<u8> {
-    // The handler refuses what is no JSON.
+    // Invalid JSON is left for the handler to reject.
     let Ok(old) = serde_json::from_slice::<Value>(&body) else { return body };
     with_values(old, OLD_REQUEST_VALUES.iter().copied()).to_string().into_bytes()
 }
 
-/// The body of a request with the values that its old address takes.
+/// Converts a request body to the values that the old URL expects.
 #[doc(hidden)]
 pub fn old_body(body: &Value) -> Value {
     with_values(body.clone(), OLD_REQUEST_VALUES.iter().map(|&(field, old, new)| (field, new, old)))
@@ -82,19 +82,19 @@ fn with_values<'a>(mut body: Value, changes: impl Iterator<Item = (&'a str, &'a 
     body
 }
 
-/// The method and the path of every old route.
+/// Returns the method and path of every old route.
 #[doc(hidden)]
 pub fn old_routes() -> impl Iterator<Item = (&'static str, &'static str)> {
     OLD_PATHS.iter().map(|(method, old, _)| (*method, *old))
 }
 
-/// The present address of a page in a browser.
+/// Returns the current URL of a web console page.
 #[doc(hidden)]
 pub fn new_page(path: &str) -> &str {
     OLD_PAGES.iter().find(|(old, _)| *old == path.trim_end_matches('/')).map_or(path, |(_, new)| new)
 }
 
-/// Whether a node has refused a request because it does not know its route or its form.
+/// Returns whether a node rejected a request because it does not know the route or the format of the body.
 #[doc(hidden)]
 pub fn is_unknown_request(failure: &Failure) -> bool {
     failure.kind == Kind::Usage && [NO_ROUTE, NO_PAGE, BAD_BODY].iter().any(|start| failure.message.starts_with(start))
@@ -105,20 +105,21 @@ fn rules_at(address: &str) -> &'static [Rule] {
     ANSWERS.iter().find(|(pattern, _)| parameter(pattern, path).is_some()).map_or(&[], |(_, rules)| rules)
 }
 
-/// Adds the old names to the answer for an address. Only a node knows its `packet_bytes`, and a command does not.
+/// Adds the old field names to the response for `address`. Only a node can supply `packet_bytes`, because a command
+/// does not know the value.
 #[doc(hidden)]
 pub fn add_old_names(address: &str, data: &mut Value, packet_bytes: Option<u32>) {
     add_old(rules_at(address), data, packet_bytes);
 }
 
-/// Adds the old names to the JSON of the command that begins with `noun`.
+/// Adds the old field names to the JSON output of the command whose first word is `noun`.
 pub fn add_old_names_of_command(noun: &str, data: &mut Value) {
     for (_, rules) in COMMANDS.iter().filter(|(of, _)| *of == noun) {
         add_old(rules, data, None);
     }
 }
 
-/// Adds the new names to what an older node has answered for an address.
+/// Adds the new field names to an older node's response for `address`.
 #[doc(hidden)]
 pub fn add_new_names(address: &str, data: &mut Value) {
     add_new(rules_at(address), data);
@@ -158,7 +159,7 @@ fn add_new(rules: &[Rule], value: &mut Value) {
     }
 }
 
-/// Gives a field that is missing the value of another one, in which one word may be replaced.
+/// Copies the field `from` to `to` if `to` is missing. `replaced` optionally maps one value to another.
 fn copy(fields: &mut Map<String, Value>, from: &str, to: &str, replaced: Option<(&str, &str)>) {
     let Some(value) = fields.get(from).filter(|_| !fields.contains_key(to)) else { return };
     let value = replaced.filter(|(word, _)| value == word).map_or_else(|| value.clone(), |(_, word)| word.into());
@@ -174,7 +175,7 @@ fn each(path: &str, value: &mut Value, visit: &mut dyn FnMut(&mut Value)) {
     }
 }
 
-/// The families of a page of metrics that have an old name, under that name.
+/// Returns a copy of the metric families in `page` that have been renamed, using their old names.
 pub fn old_metrics(page: &str) -> String {
     let mut text = String::new();
     for ([old, old_label, old_value], [new, new_label, new_value]) in OLD_METRICS {

@@ -1,9 +1,9 @@
-//! Every route of the API, with the types of its request and its answer. The node's table of routes and the commands
-//! both name these constants.
+//! All API routes, with their request and response types. Both the node's routing table and the commands use these
+//! constants.
 //!
-//! An answer is a `Value` if it only repeats what was done, or if its type is one of the node: the pages about actors and
-//! traces, those that only the console shows, and the supervisor's report. The answer of [`LINK_TEST`] depends on the
-//! kind of the test.
+//! The response type is `Value` if the response only echoes what was done, or if its real type is internal to the node.
+//! The latter applies to the actor and trace pages, the pages that only the console shows, and the supervisor's report.
+//! The response to [`LINK_TEST`] depends on the kind of test.
 
 use postroad_cluster::{archive::Archive, state::forced::ForcedRemoval, update::plan::Plan};
 use serde_json::Value;
@@ -44,7 +44,7 @@ use crate::{
     },
 };
 
-/// Declares a constant for each endpoint, and the list of them all.
+/// Declares a constant for each endpoint, and a list of all endpoints.
 macro_rules! endpoints {
     ($($name:ident: $kind:ident, $method:ident $path:literal, $body:ty => $answer:ty;)*) => {
         $(
@@ -61,7 +61,7 @@ macro_rules! endpoints {
 }
 
 endpoints! {
-    // Actions of operators
+    // Operator actions
     AUDIT: Fixed, GET "audit", () => Audit;
     RESTART: Named, POST "restart/{*path}", () => Value;
     REBALANCE: Fixed, POST "relays/rebalance", Rebalance => RebalanceResult;
@@ -80,7 +80,7 @@ endpoints! {
     ALERTS_OF_LEADER: Fixed, GET "leader/alerts", () => Alerts;
     ALERT_TEST: Fixed, POST "alert/test", () => Vec<TestResult>;
 
-    // The backups that restic keeps
+    // Backups stored with restic
     BACKUPS_PAGE: Fixed, GET "console/backups", () => BackupPage;
     BACKUPS_SET: Fixed, POST "backups", BackupSet => BackupPage;
     BACKUPS_RUN: Fixed, POST "backups/run", BackupRequest => BackupPage;
@@ -93,13 +93,13 @@ endpoints! {
     BALANCER_SET: Named, POST "balancers/{name}", BalancerSet => BalancerSetResult;
     BALANCER_REMOVE: Named, DELETE "balancers/{name}", () => Balancer;
 
-    // Certificates of the ingress
+    // Ingress certificates
     CERTIFICATE_PAGE: Fixed, GET "console/certificates", () => CertificatePage;
     CERTIFICATE_ENABLE: Fixed, POST "certificates/enable", CertificateEnable => CertificatePage;
     CERTIFICATE_DISABLE: Fixed, POST "certificates/disable", () => CertificatePage;
     CERTIFICATE_RENEW: Fixed, POST "certificates/renew", CertificateRenew => CertificatePage;
 
-    // Pages of the console
+    // Console pages
     OVERVIEW_PAGE: Fixed, GET "console/overview", () => Overview;
     STATS_PAGE: Fixed, GET "console/stats", () => NodeStats;
     LINKS_PAGE: Fixed, GET "console/links", () => Value;
@@ -123,7 +123,7 @@ endpoints! {
     VOTER_ADD: Named, POST "control/voters/{name}", () => Value;
     VOTER_REMOVE: Named, DELETE "control/voters/{name}", () => Value;
 
-    // Deploy keys. The limit holds for all later requests of the same connection.
+    // Deploy keys. The restriction applies to all later requests on the same connection.
     CONNECTION_LIMIT: Fixed, POST "connection/limit", DeployKey => Value;
 
     // Health checks
@@ -137,13 +137,13 @@ endpoints! {
     SERVER_SET: Named, POST "health/servers/{name}", ServerSet => Server;
     SERVER_REMOVE: Named, DELETE "health/servers/{name}", () => Server;
 
-    // Jobs for the hosts of containers
+    // Jobs for container hosts
     ENGINE_LIST: Fixed, GET "engines", () => EnginePage;
     JOB_BEGIN: Fixed, POST "jobs", JobRequest => Job;
     JOB_FOLLOW: Named, POST "jobs/{id}", () => Job;
     JOB_HERE: Fixed, POST "job", JobCall => Job;
 
-    // A command with streams. Its answer is an upgrade of the connection.
+    // A command with streaming input and output. The response upgrades the connection.
     COMMAND_START: Fixed, POST "commands", CommandStart => Value;
 
     // Leaving the cluster
@@ -202,7 +202,7 @@ endpoints! {
     LOAD_FOR_CONTROL: Named, POST "load/{relay}", () => Value;
     RENEW_HERE: Fixed, POST "certificate/renew", () => RelayRenewed;
 
-    // Uploads of releases
+    // Release uploads
     RELEASE_BEGIN: Fixed, POST "releases", Archive => Held;
     RELEASE_PART: Named, POST "releases/{id}/parts", UploadPart => Held;
     RELEASE_VERIFY: Named, POST "releases/{id}/verify", Archive => Archive;
@@ -268,7 +268,7 @@ endpoints! {
     NODE_RESUME: Named, POST "nodes/{name}/resume", () => Value;
 }
 
-/// Whether this release has an endpoint for a request, under its present address or an old one.
+/// Returns whether this release has an endpoint for a request, under either its current or an old URL.
 pub fn exists(method: &str, address: &str) -> bool {
     let renamed = compat::new_address(method, address);
     let (path, _) = compat::split(renamed.as_deref().unwrap_or(address));

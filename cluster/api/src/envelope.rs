@@ -1,4 +1,4 @@
-//! The data or the failure in the body of an answer.
+//! Extracts the data or the error from a response body.
 
 use std::borrow::Cow;
 
@@ -10,18 +10,18 @@ use serde_json::Value;
 
 use crate::{Failure, Output};
 
-/// The largest answer that is read: every link of a full cluster, with room to spare.
+/// The maximum response size. It is more than enough to list every link of a cluster of maximum size.
 pub const BYTES_MAX: usize = 32 << 20;
 
-/// Where an answer keeps the bytes of its `spec` in JSON, if that is not printable. A variable may have several lines, and
-/// whoever sends a specification back or writes it to a file needs it as it is.
+/// The field that holds the raw JSON bytes of a response's `spec` if the `spec` is not printable. A variable may span
+/// several lines, and code that sends a specification back or writes it to a file needs it unchanged.
 #[doc(hidden)]
 pub const EXACT_SPEC: &str = "spec_bytes";
 
-/// Takes the data or the failure out of an answer.
+/// Extracts the data or the error from a response.
 ///
 /// # Errors
-/// The failure in it, or that it is no valid answer.
+/// Returns the error that the response contains, or fails if the response is malformed.
 pub fn parse(status: u16, body: &[u8]) -> Result<Output, Failure> {
     let malformed = || Failure::failed("ANSWER_MALFORMED", "the answer does not come from a postroad node");
     let mut envelope: Value = serde_json::from_slice(body).map_err(|_| malformed())?;
@@ -50,7 +50,7 @@ pub fn parse(status: u16, body: &[u8]) -> Result<Output, Failure> {
     Ok(Output { data, warnings, trace, ..Output::default() })
 }
 
-/// The items of an answer that is a list, or else its data as the only item.
+/// Returns the items of a list response. For any other response, returns its data as the only item.
 fn items(envelope: &mut Value) -> &mut [Value] {
     match envelope.get_mut("data") {
         Some(Value::Array(list)) => list.as_mut_slice(),
@@ -59,8 +59,8 @@ fn items(envelope: &mut Value) -> &mut [Value] {
     }
 }
 
-/// Makes each string one plain line. Answers quote what any node of the fleet has reported, and once that is part of a
-/// command's text, its line ends and colours could not be told from the command's own.
+/// Reduces every string to a single line of plain text. Responses can contain text from any node in the cluster. Once
+/// such text is part of a command's output, its line breaks and colours are indistinguishable from the command's own.
 fn make_printable(value: &mut Value) {
     match value {
         Value::String(text) => {
@@ -74,7 +74,7 @@ fn make_printable(value: &mut Value) {
             }
         }
         Value::Object(fields) => {
-            // Names of nodes and links are keys, too.
+            // Keys must be sanitized too, because they include the names of nodes and links.
             if fields.keys().any(|key| matches!(printable(key), Cow::Owned(_))) {
                 let all = std::mem::take(fields).into_iter();
                 *fields = all.map(|(key, value)| (printable(&key).into_owned(), value)).collect();

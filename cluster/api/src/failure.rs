@@ -1,4 +1,5 @@
-//! The failure of a request or a command: what was tried, what was found, what to do, and the exit status.
+//! The error type for requests and commands. It describes what was attempted, what went wrong and what to do about it,
+//! and it determines the exit status.
 
 use std::{borrow::Cow, fmt};
 
@@ -10,23 +11,23 @@ use serde_json::{Value, json};
 pub struct Failure {
     /// A stable `SCREAMING_SNAKE` code for scripts.
     pub code: Cow<'static, str>,
-    /// What was tried and what was found, in a sentence without a full stop.
+    /// What was attempted and what went wrong, as a sentence without a full stop.
     pub message: String,
     /// What to do about it.
     pub hint: Option<String>,
     /// Numbers and names for scripts; null if there are none.
     pub details: Value,
-    /// What the exit status and the HTTP status follow from.
+    /// Determines the exit status and the HTTP status.
     pub kind: Kind,
 }
 
 impl Failure {
-    /// A failure of that kind.
+    /// Creates a failure of the given kind.
     pub fn new(kind: Kind, code: impl Into<Cow<'static, str>>, message: impl Into<String>) -> Self {
         Self { code: code.into(), message: message.into(), hint: None, details: Value::Null, kind }
     }
 
-    /// It was tried and failed.
+    /// The operation was attempted and failed.
     pub fn failed(code: impl Into<Cow<'static, str>>, message: impl Into<String>) -> Self {
         Self::new(Kind::Failed, code, message)
     }
@@ -36,12 +37,12 @@ impl Failure {
         Self::new(Kind::Usage, "USAGE", message)
     }
 
-    /// A rule forbids it.
+    /// A rule forbids the operation.
     pub fn refused(code: impl Into<Cow<'static, str>>, message: impl Into<String>) -> Self {
         Self::new(Kind::Refused, code, message)
     }
 
-    /// There is nothing of that name.
+    /// The named item does not exist.
     pub fn not_found(code: impl Into<Cow<'static, str>>, message: impl Into<String>) -> Self {
         Self::new(Kind::NotFound, code, message)
     }
@@ -51,33 +52,33 @@ impl Failure {
         Self::new(Kind::Unreachable, "NOT_REACHABLE", message)
     }
 
-    /// There was no answer in time.
+    /// No response arrived in time.
     pub fn timed_out(message: impl Into<String>) -> Self {
         Self::new(Kind::TimedOut, "TIMED_OUT", message)
     }
 
-    /// The same, with what to do about it.
+    /// Adds a hint that tells the user what to do.
     #[must_use]
     pub fn hint(mut self, hint: impl Into<String>) -> Self {
         self.hint = Some(hint.into());
         self
     }
 
-    /// The same, with details for scripts.
+    /// Adds details for scripts.
     #[must_use]
     pub fn details(mut self, details: Value) -> Self {
         self.details = details;
         self
     }
 
-    /// The error envelope of `--json` and of the API.
+    /// Returns the error envelope used by `--json` and the API.
     pub fn envelope(&self) -> Value {
         json!({ "error": { "code": self.code, "message": self.message, "details": self.details, "hint": self.hint } })
     }
 }
 
 impl fmt::Display for Failure {
-    /// One sentence, the code of the rule where there is one, and what to do.
+    /// Writes the message, the error code if a rule rejected the operation, and the hint.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.message)?;
         if self.kind.exit_status() == Kind::Refused.exit_status() {

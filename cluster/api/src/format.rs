@@ -1,11 +1,11 @@
-//! Times and numbers as commands and pages write them: `3 min ago`, `71 h 58 min`, `4.1 ms`, `48,212`, `256 MiB`.
+//! Formats times and numbers for commands and pages: `3 min ago`, `71 h 58 min`, `4.1 ms`, `48,212`, `256 MiB`.
 
 use std::time::Duration;
 
 use postroad_cluster::failure_domain::FailureDomain;
 use postroad_core::time::WallTime;
 
-/// A duration in its two largest useful units.
+/// Formats a duration using at most its two largest useful units.
 pub fn duration(duration: Duration) -> String {
     let seconds = duration.as_secs();
     match seconds {
@@ -20,7 +20,7 @@ pub fn duration(duration: Duration) -> String {
     }
 }
 
-/// The time from `now` to a wall time, before or after it.
+/// Formats a past or future time relative to `now`.
 pub fn relative_time(time: WallTime, now: WallTime) -> String {
     match (now.since(time), time.since(now)) {
         (past, future) if past < Duration::from_secs(1) && future < Duration::from_secs(1) => "now".to_owned(),
@@ -29,13 +29,13 @@ pub fn relative_time(time: WallTime, now: WallTime) -> String {
     }
 }
 
-/// The time of day in UTC.
+/// Formats the time of day in UTC.
 pub fn time_of_day(time: WallTime) -> String {
     let seconds = time.0 / 1_000 % 86_400;
     format!("{:02}:{:02}:{:02} UTC", seconds / 3_600, seconds / 60 % 60, seconds % 60)
 }
 
-/// A whole number with separated thousands.
+/// Formats an integer with thousands separators.
 pub fn count(number: u64) -> String {
     let digits = number.to_string();
     let groups: Vec<&str> =
@@ -43,12 +43,12 @@ pub fn count(number: u64) -> String {
     groups.join(",")
 }
 
-/// A number of things: `1 relay`, `2 relays`.
+/// Formats a count with its noun: `1 relay`, `2 relays`.
 pub fn plural(number: u64, one: &str) -> String {
     format!("{} {one}{}", count(number), if number == 1 { "" } else { "s" })
 }
 
-/// Bytes in binary units.
+/// Formats a size in binary units.
 pub fn bytes(bytes: u64) -> String {
     const UNITS: [&str; 6] = ["KiB", "MiB", "GiB", "TiB", "PiB", "EiB"];
     if bytes < 1_024 {
@@ -67,7 +67,7 @@ pub fn bytes(bytes: u64) -> String {
     }
 }
 
-/// Nanoseconds, for people; what is too short to matter is shown as such.
+/// Formats a duration given in nanoseconds. Negligible durations are shown as `<1 µs`.
 pub fn nanoseconds(ns: u64) -> String {
     match ns {
         0..1_000 => "<1 µs".to_owned(),
@@ -77,7 +77,8 @@ pub fn nanoseconds(ns: u64) -> String {
     }
 }
 
-/// Microseconds, in the same way. Any number of them: other nodes report some.
+/// Formats a duration given in microseconds. It accepts any value without overflow, because some values come from other
+/// nodes.
 pub fn microseconds(us: u64) -> String {
     nanoseconds(us.saturating_mul(1_000))
 }
@@ -90,7 +91,7 @@ pub fn rate(rate: f64) -> String {
     }
 }
 
-/// A share in per cent, without the sign.
+/// Formats a fraction as a percentage, without the percent sign.
 pub fn percent(share: f64) -> String {
     match share * 100.0 {
         share if share <= 0.0 => "·".to_owned(),
@@ -100,12 +101,12 @@ pub fn percent(share: f64) -> String {
     }
 }
 
-/// A number, or a dot if it is zero.
+/// Formats a number, or returns a dot if it is zero.
 pub fn nonzero(number: u64) -> String {
     if number == 0 { "·".to_owned() } else { count(number) }
 }
 
-/// A failure domain, for people.
+/// Formats a failure domain for display.
 pub fn describe_domain(domain: &FailureDomain) -> String {
     let parts =
         [("host", &domain.host), ("power", &domain.power), ("network", &domain.network), ("zone", &domain.zone)];

@@ -1,19 +1,19 @@
-//! The JSON types and the endpoints that a node and its clients share. Nothing here touches a socket, a file or a
-//! clock.
+//! The JSON types and endpoints that are shared between a node and its clients. This crate does not access sockets,
+//! files or clocks.
 //!
-//! Start with [`endpoint`]. The node's handlers and the commands both name its constants, so the compiler checks that
+//! Start with [`endpoint`]. Both the node's handlers and the commands use its constants, so the compiler checks that
 //! the two sides agree.
 //!
-//! | what | where |
+//! | Topic | Location |
 //! |---|---|
-//! | every route, with the types of its request and its answer | [`endpoint`] |
-//! | how a request for a route is built | [`request`], [`query`] |
-//! | the result of a request, and how the body of an answer holds it | [`Output`], [`Failure`], [`envelope`] |
-//! | the JSON of requests, lists and single items | [`types`] |
-//! | what a node reports of each capability | [`status`] |
-//! | the pages of the console that commands also read | [`page`] |
-//! | how clients of earlier releases are served, and nodes of other releases are read | [`compat`] |
-//! | how times and numbers are written for people | [`mod@format`] |
+//! | All routes, with their request and response types | [`endpoint`] |
+//! | Building a request for a route | [`request`], [`query`] |
+//! | The result of a request, and its encoding in the response body | [`Output`], [`Failure`], [`envelope`] |
+//! | JSON types for requests, lists and single items | [`types`] |
+//! | The status that a node reports for each capability | [`status`] |
+//! | Console pages that commands also read | [`page`] |
+//! | Compatibility with clients of earlier releases and nodes of other releases | [`compat`] |
+//! | Human-readable formatting of times and numbers | [`mod@format`] |
 
 pub use self::{
     failure::Failure,

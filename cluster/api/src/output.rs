@@ -1,41 +1,41 @@
-//! The result of a request or a command that has succeeded.
+//! The result of a successful request or command.
 
 use postroad_cluster::refusal::Kind;
 use postroad_core::trace::TraceId;
 use serde_json::{Value, json};
 
-/// The version of the envelope. It grows when a field changes its meaning, not when one is added.
+/// The envelope version. It is incremented when a field changes its meaning, but not when a field is added.
 const ENVELOPE_VERSION: u32 = 1;
 
 /// The result of a command that succeeded.
 #[derive(Clone, Debug, Default)]
 pub struct Output {
-    /// The data, for scripts.
+    /// The machine-readable result.
     pub data: Value,
-    /// The same for people; nothing is printed if it is empty.
+    /// The human-readable result. If it is empty, nothing is printed.
     pub human: String,
-    /// Unusual findings that are no failure.
+    /// Unusual findings that are not errors.
     pub warnings: Vec<String>,
     /// The trace of a change, for `postroad trace`.
     pub trace: Option<TraceId>,
-    /// The exit status, for commands whose answer is a status, such as a check; nothing if all is well.
+    /// The exit status of a command that reports its result that way, such as a check. `None` means success.
     pub exit: Option<Kind>,
 }
 
 impl Output {
-    /// An output from its data and its text.
+    /// Creates an output from its data and its text.
     pub fn new(data: Value, human: impl Into<String>) -> Self {
         Self { data, human: human.into(), ..Self::default() }
     }
 
-    /// The same with warnings.
+    /// Adds warnings to the output.
     #[must_use]
     pub fn warn(mut self, warnings: impl IntoIterator<Item = String>) -> Self {
         self.warnings.extend(warnings);
         self
     }
 
-    /// The envelope of `--json` and of the API.
+    /// Returns the envelope used by `--json` and the API.
     pub fn envelope(&self) -> Value {
         let mut envelope = json!({ "version": ENVELOPE_VERSION, "data": self.data, "warnings": self.warnings });
         if let Some(trace) = self.trace {

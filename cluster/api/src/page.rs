@@ -1,4 +1,4 @@
-//! The pages of the console that commands also read. The node computes them.
+//! Console pages that commands also read. They are computed by the node.
 
 pub mod explain;
 pub mod health;

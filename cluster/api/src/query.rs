@@ -1,17 +1,17 @@
-//! The query of an address: it has every filter of every page, so that a view can be shared by its address.
+//! URL query strings. All page filters are stored in the query, so that a view can be shared by its URL.
 
 use std::{collections::BTreeMap, fmt::Write as _};
 
-/// The largest query that is read: more than any page has filters for.
+/// The maximum query size. It is more than the filters of any page need.
 const QUERY_BYTES_MAX: usize = 4 << 10;
 
-/// Keys with their values, in order.
+/// Key-value pairs, sorted by key.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Query(BTreeMap<String, String>);
 
 impl Query {
-    /// Parses the query `text`, the part after the question mark. A key without `=` has an empty value; a query that is
-    /// too long is empty.
+    /// Parses `text`, the part of a URL after the question mark. Keys with an empty or missing value are dropped. A
+    /// query that is too long is treated as empty.
     pub fn parse(text: &str) -> Self {
         if text.len() > QUERY_BYTES_MAX {
             return Self::default();
@@ -23,17 +23,17 @@ impl Query {
         Self(pairs.filter(|(_, value)| !value.is_empty()).collect())
     }
 
-    /// The value of a key; empty if it is missing.
+    /// Returns the value of `key`, or an empty string if the key is missing.
     pub fn get(&self, key: &str) -> &str {
         self.0.get(key).map_or("", String::as_str)
     }
 
-    /// The value of a key as a number.
+    /// Returns the value of `key` as a number.
     pub fn number(&self, key: &str) -> Option<u64> {
         self.get(key).parse().ok()
     }
 
-    /// The same with another value of a key; an empty one removes the key.
+    /// Returns a copy with `key` set to `value`. An empty value removes the key.
     #[must_use]
     pub fn with(&self, key: &str, value: &str) -> Self {
         let mut pairs = self.0.clone();
@@ -44,7 +44,7 @@ impl Query {
         Self(pairs)
     }
 
-    /// Only these keys.
+    /// Returns a copy that contains only the given keys.
     #[must_use]
     pub fn only(&self, keys: &[&str]) -> Self {
         Self(
@@ -56,12 +56,12 @@ impl Query {
         )
     }
 
-    /// Every pair.
+    /// Iterates over all key-value pairs.
     pub fn pairs(&self) -> impl Iterator<Item = (&str, &str)> {
         self.0.iter().map(|(key, value)| (key.as_str(), value.as_str()))
     }
 
-    /// `path` with this query.
+    /// Returns the encoded `path` with this query appended.
     pub fn address(&self, path: &str) -> String {
         let mut text = encode(path, true);
         for (at, (key, value)) in self.0.iter().enumerate() {
@@ -72,7 +72,7 @@ impl Query {
     }
 }
 
-/// Percent-encodes `text`. Slashes stay, and in a path colons too.
+/// Percent-encodes `text`. Slashes and commas are preserved, and so are colons in a path.
 pub(crate) fn encode(text: &str, path: bool) -> String {
     let mut encoded = String::with_capacity(text.len());
     for byte in text.bytes() {
@@ -80,14 +80,14 @@ pub(crate) fn encode(text: &str, path: bool) -> String {
         if plain {
             encoded.push(byte as char);
         } else {
-            // Writing into a string does not fail.
+            // Writing to a `String` cannot fail.
             let _ = write!(encoded, "%{byte:02X}");
         }
     }
     encoded
 }
 
-/// Decodes what `encode` and browsers' forms write. Invalid UTF-8 becomes replacement characters.
+/// Decodes the output of `encode` and of HTML forms. Invalid UTF-8 is converted to replacement characters.
 pub fn decode(text: &str) -> String {
     let mut bytes = Vec::with_capacity(text.len());
     let mut rest = text.as_bytes();

@@ -1,7 +1,7 @@
-//! An endpoint of the API, and a request for one.
+//! Typed API endpoints and requests.
 //!
-//! The types of the body and of the answer exist only for the compiler. All work is done by [`Pattern`] and [`Call`],
-//! which have no type parameters and are therefore compiled once.
+//! The body and response types are only used for compile-time checks. All the work is done by [`Pattern`] and [`Call`],
+//! which have no type parameters and are therefore compiled only once.
 
 use std::{fmt::Display, marker::PhantomData, time::Duration};
 
@@ -10,7 +10,8 @@ use serde_json::{Map, Value};
 
 use crate::{Failure, Output, Query, query::encode};
 
-/// How long a node works on a request: a promotion waits until its node has learned the log.
+/// The maximum time that a node spends on a request. It allows for a promotion, which waits until the promoted node has
+/// caught up with the log.
 pub const TIMEOUT: Duration = Duration::from_secs(45);
 
 /// The method and the path of an endpoint.
@@ -18,14 +19,14 @@ pub const TIMEOUT: Duration = Duration::from_secs(45);
 pub struct Pattern {
     /// `GET`, `POST` or `DELETE`.
     pub method: &'static str,
-    /// The path below `/api/`. `{name}` matches one part of it, and `{*path}` at its end all further parts, perhaps
-    /// none. Below `console/` are pages: any node may request them, and `?node=` selects those of another node.
+    /// The path relative to `/api/`. `{name}` matches one segment, and a trailing `{*path}` matches zero or more
+    /// segments. Paths under `console/` are pages. Any node may request them, and `?node=` selects another node's page.
     pub path: &'static str,
 }
 
 impl Pattern {
-    /// The path with `parameter` in the place of the braces. The parameter is encoded, so it stays text: it cannot begin
-    /// a query, and only that of `{*path}` has several parts.
+    /// Returns the path with `parameter` substituted for the placeholder. The parameter is percent-encoded, so it
+    /// cannot start a query, and it can only span several segments if the placeholder is `{*path}`.
     pub fn path_with(self, parameter: &str) -> String {
         let Some((before, rest)) = self.path.split_once('{') else { return format!("/api/{}", self.path) };
         let (braces, after) = rest.split_once('}').unwrap_or((rest, ""));
@@ -48,7 +49,7 @@ pub enum Fixed {}
 #[derive(Debug)]
 pub enum Named {}
 
-/// A route of the API. `Body` is `()` if a request has none.
+/// An API route. `Body` is `()` if the request has no body.
 #[derive(Debug)]
 pub struct Endpoint<Path, Body, Answer> {
     pub pattern: Pattern,
@@ -62,71 +63,71 @@ impl<Path, Body, Answer> Endpoint<Path, Body, Answer> {
 }
 
 impl<Path, Body, Answer: Serialize> Endpoint<Path, Body, Answer> {
-    /// A node's answer.
+    /// Builds a node's response.
     pub fn answer(self, answer: &Answer) -> Output {
         Output { data: to_json(answer), ..Output::default() }
     }
 }
 
 impl<Answer> Endpoint<Fixed, (), Answer> {
-    /// A request.
+    /// Builds a request.
     pub fn request(self) -> Request<Answer> {
         Request { call: self.pattern.call(&"", None), answer: PhantomData }
     }
 }
 
 impl<Body: Serialize, Answer> Endpoint<Fixed, Body, Answer> {
-    /// A request with its body.
+    /// Builds a request with a body.
     pub fn with(self, body: &Body) -> Request<Answer> {
         Request { call: self.pattern.call(&"", Some(to_json(body))), answer: PhantomData }
     }
 }
 
 impl<Answer> Endpoint<Named, (), Answer> {
-    /// A request about `name`.
+    /// Builds a request for `name`.
     pub fn request(self, name: impl Display) -> Request<Answer> {
         Request { call: self.pattern.call(&name, None), answer: PhantomData }
     }
 }
 
 impl<Body: Serialize, Answer> Endpoint<Named, Body, Answer> {
-    /// A request about `name`, with its body.
+    /// Builds a request for `name` with a body.
     pub fn with(self, name: impl Display, body: &Body) -> Request<Answer> {
         Request { call: self.pattern.call(&name, Some(to_json(body))), answer: PhantomData }
     }
 }
 
 fn to_json(value: &impl Serialize) -> Value {
-    // The types of the API are plain structs, and maps with text or numbers as keys, which JSON always holds.
+    // This cannot fail, because the API types are plain structs and maps with string or numeric keys.
     serde_json::to_value(value).unwrap_or(Value::Null)
 }
 
-/// What is sent for a request. It has no `Debug`, because the body may hold a secret.
+/// The untyped content of a request. It does not implement `Debug`, because the body may contain a secret.
 #[derive(Clone)]
 pub struct Call {
     pub method: &'static str,
-    /// The whole path, encoded.
+    /// The full path, percent-encoded.
     pub path: String,
     pub query: Query,
     pub body: Option<Value>,
 }
 
 impl Call {
-    /// The path with the query.
+    /// Returns the path with the query appended.
     pub fn address(&self) -> String {
-        // The path is encoded already.
+        // The path is already encoded.
         format!("{}{}", self.path, self.query.address(""))
     }
 }
 
-/// A request whose answer is an `Answer`.
+/// A request whose response has the type `Answer`.
 pub struct Request<Answer> {
     pub call: Call,
     answer: PhantomData<fn() -> Answer>,
 }
 
 impl<Answer> Request<Answer> {
-    /// The same with a key in its query. An empty value adds nothing.
+    /// Adds a query parameter. An empty value adds nothing.
     #[must_use]
     pub fn query(mut self, key: &str, value: &str) -> Self {
         self.call.query = self.call.query.with(key, value);
@@ -140,10 +141,10 @@ impl<Answer> Clone for Request<Answer> {
     }
 }
 
-/// A name as a part of a path.
+/// Validates a name for use as a path segment.
 ///
 /// # Errors
-/// When no name has these characters or this length.
+/// Fails if the name has invalid characters or an invalid length.
 pub fn segment(name: &str) -> Result<&str, Failure> {
     let plain = |byte: u8| byte.is_ascii_alphanumeric() || byte == b'-' || byte == b'_';
     if !name.is_empty() && name.len() <= 100 && name.bytes().all(plain) {

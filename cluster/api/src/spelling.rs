@@ -1,8 +1,8 @@
-//! What was meant by a name, an id or a misspelt word.
+//! Looks up items by name or ID, and suggests corrections for misspelt words.
 
 use std::fmt::Display;
 
-/// The closest match of what was written in `known`, if any is close enough to have been meant.
+/// Returns the word in `known` that is closest to `written`, if it is close enough to be what the user meant.
 pub fn closest_match<'a>(written: &str, known: impl IntoIterator<Item = &'a str>) -> Option<&'a str> {
     let written = written.to_lowercase();
     let known: Vec<&str> = known.into_iter().collect();
@@ -13,14 +13,15 @@ pub fn closest_match<'a>(written: &str, known: impl IntoIterator<Item = &'a str>
     }
     let distance = |word: &&str| strsim::damerau_levenshtein(&written, word);
     let nearest = known.into_iter().min_by_key(distance)?;
-    // One or two typing errors, not another word.
+    // Allow one or two typos, but not a different word.
     let near = distance(&nearest) <= 1 + nearest.len() / 4;
     near.then_some(nearest)
 }
 
-/// The item whose name or id is `text`.
+/// Returns the item whose name or ID is `text`.
 ///
-/// Where any name has the form of an id, as `n2` has, a typing error would reach another item. There only names count.
+/// If any name looks like an ID, such as `n2`, only names are matched, because a typo could otherwise select the wrong
+/// item.
 #[doc(hidden)]
 pub fn pick<'a, T>(text: &str, items: impl IntoIterator<Item = (impl Display, &'a str, T)>) -> Option<T> {
     let prefix = text.trim_end_matches(|sign: char| sign.is_ascii_digit());

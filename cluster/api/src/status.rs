@@ -1,4 +1,4 @@
-//! What a node reports of each capability. The actors fill these types, and commands and pages read them.
+//! The status that a node reports for each capability. Actors populate these types, and commands and pages read them.
 
 pub mod alert;
 pub mod balancer;

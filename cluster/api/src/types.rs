@@ -1,4 +1,4 @@
-//! The JSON of requests, lists and single items: a node writes these types and commands read them.
+//! JSON types for requests, lists and single items. Nodes write these types, and commands read them.
 
 pub use self::{
     audit::{Audit, AuditEntry},

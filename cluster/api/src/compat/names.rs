@@ -1,25 +1,25 @@
-//! The names that earlier releases used and the code no longer does. Answers carry both the old and the new name, and
-//! the same table translates the answers of older nodes.
+//! Names that earlier releases used and that the code no longer uses. Responses contain both the old and the new name.
+//! The same table is used to translate responses from older nodes.
 
 use Rule::{PacketBytes, PacketText, Renamed, Severity, SeverityReused, Within};
 
-/// What is old about an object. The first name is the old one.
+/// A difference between the old and the current form of a JSON object. The old name comes first.
 pub(super) enum Rule {
     Renamed(&'static str, &'static str),
-    /// Renamed, and `ok` was `well`.
+    /// The field was renamed, and its value `ok` used to be `well`.
     Severity(&'static str, &'static str),
-    /// The same, but the old name has another meaning now: it is read, and not written.
+    /// Like `Severity`, but the old name now has a different meaning, so it is read but never written.
     SeverityReused(&'static str, &'static str),
-    /// The size of a circuit's packets. It once followed the relays, and now follows the configuration alone.
+    /// The packet size of a circuit. It used to depend on the relays, and now depends only on the configuration.
     PacketBytes(&'static str),
-    /// The reason for that size.
+    /// The explanation for the packet size.
     PacketText(&'static str),
-    /// The rules of the objects at this path of new names, in which `*` is every item. They stand before the rule that
-    /// renames a part of the path.
+    /// Applies rules to the objects at a path. The path uses the new names, and `*` matches every item. This rule must
+    /// come before any rule that renames a segment of the path.
     Within(&'static str, &'static [Rule]),
 }
 
-/// The method, the old path and the new one, below `/api/`.
+/// Renamed routes as method, old path and new path. The paths are relative to `/api/`.
 pub(super) const OLD_PATHS: &[(&str, &str, &str)] = &[
     ("GET", "console/why", "console/explain"),
     ("GET", "console/vitals", "console/stats"),
@@ -27,17 +27,18 @@ pub(super) const OLD_PATHS: &[(&str, &str, &str)] = &[
     ("POST", "links/{name}/trial", "links/{name}/test"),
 ];
 
-/// A field of the requests to those paths, with an old and a new value.
+/// Renamed values in requests to those routes, as field, old value and new value.
 pub(super) const OLD_REQUEST_VALUES: &[(&str, &str, &str)] = &[("kind", "death", "relay-loss")];
 
-/// The old and the new address of a page in a browser.
+/// The old and new URLs of web console pages.
 pub(super) const OLD_PAGES: &[(&str, &str)] = &[("/why", "/explain"), ("/live/why", "/live/explain")];
 
-/// An old metric with its label and the value of that which differs, and the same of the new one.
+/// Renamed metrics, with the old form first. Each form consists of the metric name, its label, and the label value that
+/// changed.
 pub(super) const OLD_METRICS: &[([&str; 3], [&str; 3])] =
     &[(["postroad_health", "state", "well"], ["postroad_severity", "severity", "ok"])];
 
-/// The answers by their path below `/api/`, whatever the method.
+/// The rules for responses, by path relative to `/api/`. They apply regardless of the method.
 pub(super) const ANSWERS: &[(&str, &[Rule])] = &[
     ("actors/{*path}", &[Within("state", ACTOR)]),
     ("audit", AUDIT),
@@ -72,7 +73,7 @@ pub(super) const ANSWERS: &[(&str, &[Rule])] = &[
     ("status", STATUS),
 ];
 
-/// The JSON that commands put together themselves, by the command's first word.
+/// The rules for JSON that commands build themselves, by the first word of the command.
 pub(super) const COMMANDS: &[(&str, &[Rule])] = &[
     ("actor", &[Renamed("noun", "behavior")]),
     ("audit", AUDIT),

@@ -1,9 +1,9 @@
-//! Reads the answer of a newer node as a type of this release.
+//! Deserializes a response from a newer node into a type of this release.
 //!
-//! Unknown fields are ignored, even by types that refuse them in a request. An unknown value of an enum becomes its
-//! variant `unknown` if it has one, and is left out of a list, a map or an option.
+//! Unknown fields are ignored, even by types that reject them in requests. An unknown enum value becomes the `unknown`
+//! variant if the enum has one. Otherwise, it is omitted from the enclosing list, map or option.
 //!
-//! Every answer is read here: the code that reads a type is compiled once for each kind of reader.
+//! All responses go through this deserializer, because a type's deserialization code is compiled once per deserializer.
 
 use std::{cell::RefCell, collections::BTreeSet, ptr, slice};
 
@@ -17,33 +17,34 @@ use serde::{
 };
 use serde_json::{Error, Value};
 
-/// The most values that are left out. Each costs a pass over the answer, which may quote a node that is compromised.
+/// The maximum number of values to omit. Each one costs a pass over the response, which may contain data from a
+/// compromised node.
 const LEFT_OUT_MAX: usize = 1_024;
 
-/// What this release did not know of an answer.
+/// The fields and values in a response that this release does not know.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Unknown {
     pub fields: BTreeSet<String>,
     pub values: BTreeSet<String>,
-    /// Whether something was left out for one of these values.
+    /// Whether anything was omitted because of an unknown value.
     pub is_incomplete: bool,
 }
 
-/// An answer as a type, without what this release does not know.
+/// Deserializes a response, discarding whatever this release does not know.
 ///
 /// # Errors
-/// Those of [`read`].
+/// See [`read`].
 pub fn known<T: DeserializeOwned>(answer: &Value) -> Result<T, Error> {
     Ok(read(answer)?.0)
 }
 
-/// An answer as a type, and what of it the type does not hold.
+/// Deserializes a response, and also returns the fields and values that the type cannot represent.
 ///
 /// # Errors
-/// When a field is missing or has another type, or has an unknown value and cannot be left out.
+/// Fails if a field is missing, has the wrong type, or has an unknown value and cannot be omitted.
 pub fn read<T: DeserializeOwned>(answer: &Value) -> Result<(T, Unknown), Error> {
     let notes = RefCell::new(Notes::default());
-    // A reader cannot go back, so each unknown value costs one more pass, in which it is left out.
+    // A deserializer cannot backtrack, so each unknown value requires another pass that skips it.
     loop {
         let before = notes.borrow().left_out.len();
         match T::deserialize(Reader { value: answer, notes: &notes }) {
@@ -57,7 +58,7 @@ pub fn read<T: DeserializeOwned>(answer: &Value) -> Result<(T, Unknown), Error> 
 #[derive(Default)]
 struct Notes {
     unknown: Unknown,
-    /// The places in the answer that have an unknown value, or an unknown value as their key.
+    /// The positions in the response that hold an unknown value, or whose key is an unknown value.
     left_out: BTreeSet<*const Value>,
 }
 
@@ -85,7 +86,7 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// The variant `name`, or what stands for it where this release does not have it.
+    /// Returns the variant `name`, or the `unknown` variant if this release does not have that name.
     fn known_variant(
         self,
         name: &'a str,
@@ -127,7 +128,7 @@ impl<'a> Reader<'a> {
         Error::invalid_type(Unexpected::Other(found), expected)
     }
 
-    /// The entries of an object: of a struct with these `fields`, or of a map.
+    /// Returns the entries of an object, which is either a struct with the given `fields` or a map.
     fn entries(self, fields: Option<&'static [&'static str]>, expected: &dyn Expected) -> Result<Entries<'a>, Error> {
         let object = self.value.as_object().ok_or_else(|| self.mismatch(expected))?;
         Ok(Entries { rest: object.iter(), fields, current: self })
@@ -142,7 +143,8 @@ macro_rules! scalars {
     )*};
 }
 
-// Each method calls only the part of the visitor that fits it. Every further call would be compiled for every type.
+// Each method calls only the visitor method that matches it, because any additional call would be compiled for every
+// type.
 impl<'a> Deserializer<'a> for Reader<'a> {
     type Error = Error;
 
@@ -252,7 +254,7 @@ impl<'a> Entries<'a> {
         for (key, value) in self.rest.by_ref() {
             self.current = self.current.at(value);
             match self.fields {
-                // A field with an unknown value is not dropped: its default would say something that the node has not said.
+                // A field with an unknown value is kept, because its default is not what the node reported.
                 Some(fields) if fields.contains(&key.as_str()) => return Some(Key(key, self.current)),
                 Some(_) => _ = self.current.notes.borrow_mut().unknown.fields.insert(key.clone()),
                 None if self.current.is_kept() => return Some(Key(key, self.current)),
@@ -278,7 +280,7 @@ impl<'a> MapAccess<'a> for Entries<'a> {
     }
 }
 
-/// The name of an enum's variant, and its content.
+/// The name and content of an enum variant.
 struct Variant<'a>(&'a str, Reader<'a>);
 
 impl<'a> EnumAccess<'a> for Variant<'a> {
@@ -310,7 +312,7 @@ impl<'a> VariantAccess<'a> for Reader<'a> {
     }
 }
 
-/// A key of an object, with its value. JSON writes keys that are numbers as text.
+/// An object key and its value. JSON encodes numeric keys as strings.
 struct Key<'a>(&'a str, Reader<'a>);
 
 macro_rules! numbers {

@@ -1,80 +1,81 @@
-//! The page that explains which relays carry the circuits of a link or a node.
+//! The explain page, which shows which relays carry the circuits of a link or a node, and why.
 
 use postroad_cluster::relays::assignment::{RatedRelay, RelayRole};
 use postroad_core::time::WallTime;
 use serde::{Deserialize, Serialize};
 
-/// One relay, as the decision rates it.
+/// A relay as it is ranked by a circuit's relay selection.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RankedRelay {
     pub relay: String,
-    /// Whether it carries the circuit.
+    /// Whether the relay carries the circuit.
     pub carries: bool,
-    /// Whether it could.
+    /// Whether the relay could carry the circuit.
     pub candidate: bool,
-    /// Whether it is a last resort: it drains, or is too small for the circuit's packets.
+    /// Whether the relay is a last resort, because it is draining or cannot carry packets of the circuit's size.
     pub last_resort: bool,
-    /// Whether it shares a failure domain with the present one.
+    /// Whether the relay shares a failure domain with the current relay.
     pub shares_domain: bool,
-    /// Whether it was not heard since a silence began.
+    /// Whether no probe through the relay has succeeded since acknowledgements stopped.
     pub unheard: bool,
-    /// The round trip of its probes, in microseconds.
+    /// The round-trip time of its probes, in microseconds.
     pub round_trip_us: Option<u64>,
-    /// Its rank among those that could take over, from 1; none for those that cannot.
+    /// Its rank among the relays that could take over, starting at 1. `None` if it cannot take over.
     pub place: Option<usize>,
-    /// What the circuit would do if this relay died now.
+    /// What the circuit would do if this relay failed now.
     pub on_loss: Outcome,
 }
 
-/// What a circuit would do.
+/// What a circuit would do if a relay failed.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case", tag = "outcome")]
 pub enum Outcome {
-    /// It would stay where it is.
+    /// The circuit would stay on its relay.
     Stays,
-    /// It would move.
+    /// The circuit would move to another relay.
     Moves {
         /// The new relay.
         to: String,
     },
-    /// It would wait: no relay is left.
+    /// The circuit would wait, because no relay is left.
     Waits,
 }
 
-/// A circuit on its relay.
+/// A circuit and its choice of relay.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CircuitExplanation {
     /// The node that reports it.
     pub node: String,
     /// The node at the other end.
     pub peer: String,
-    /// Links over it.
+    /// The links that use the circuit.
     pub links: Vec<String>,
     /// Open flows.
     pub flows: u64,
     /// The relay that carries it.
     pub relay: Option<String>,
-    /// Whether new flows open on it, or why others are preferred.
+    /// Whether new flows use this circuit, or why other circuits are preferred.
     #[serde(default)]
     pub opens: String,
-    /// How many relays take new connections of the two nodes, if the node reports it.
+    /// The number of relays that take new connections between the two nodes, if the node reports it.
     #[serde(default)]
     pub spread: Option<usize>,
-    /// Whether this end chooses nearer relays; otherwise the other one does.
+    /// Whether this end is responsible for choosing closer relays. If not, the other end is.
     pub chooses: bool,
-    /// Moves so far.
+    /// The number of moves so far.
     pub moves: u64,
-    /// The reason of its last move.
+    /// The reason for the last move.
     pub move_reason: Option<String>,
     /// Every relay, best first.
     pub choices: Vec<RankedRelay>,
-    /// The role of each relay, on a pair's first circuit at its dialling end, if the request names a link.
+    /// The role of each relay. It is only set if the request specifies a link, and only for the first circuit of a node
+    /// pair at the dialling end.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub ratings: Vec<RatedRelay>,
 }
 
 impl CircuitExplanation {
-    /// Whether new flows open on the circuit, and over how many relays they are spread.
+    /// Describes whether new flows use the circuit, and across how many relays they are spread.
     pub fn describe_opening(&self) -> String {
         let spread =
             self.spread.map(|spread| format!("; spread over {spread} relay{}", if spread == 1 { "" } else { "s" }));
@@ -82,61 +83,61 @@ impl CircuitExplanation {
     }
 }
 
-/// One relay, for one pair of a link's nodes.
+/// The role of one relay for one pair of a link's nodes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AssignedRelay {
-    /// The end that dials, and assigns the relays.
+    /// The end that dials and assigns the relays.
     pub node: String,
     /// The other end.
     pub peer: String,
     pub relay: String,
-    /// The round trip from the dialling end to the relay, in microseconds.
+    /// The round-trip time from the dialling end to the relay, in microseconds.
     pub node_us: Option<u64>,
-    /// The same from the other end.
+    /// The round-trip time from the other end to the relay, in microseconds.
     pub peer_us: Option<u64>,
-    /// The round trip between the two ends through the relay, which decides.
+    /// The round-trip time between the two ends through the relay. The assignment is based on this value.
     pub path_us: Option<u64>,
     pub role: RelayRole,
     pub why: String,
 }
 
-/// What the fleet could still lose without a relay.
+/// The effect of losing a relay, including the redundancy that would remain.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RelayLossImpact {
     pub relay: String,
-    /// Independent relays that could be lost then.
+    /// The number of independent relays that could still be lost afterwards.
     pub can_lose: u64,
     /// Circuits that would move.
     pub moving: usize,
-    /// Flows on them.
+    /// The number of flows on the circuits that would move.
     pub flows: u64,
     /// Circuits that would wait.
     pub waiting: usize,
 }
 
-/// The page.
+/// The explain page.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Explanation {
-    /// The time of the page.
+    /// When the page was generated.
     pub now: WallTime,
-    /// The link or relay of the request, if not everything.
+    /// The link or relay that the request was about. `None` if the page covers everything.
     pub about: Option<String>,
     /// The state of the requested relay.
     pub relay: Option<String>,
     /// The role of each relay for the requested link.
     #[serde(default)]
     pub assignment: Vec<AssignedRelay>,
-    /// What the spread of the requested link costs.
+    /// The cost of spreading the requested link across relays.
     #[serde(default)]
     pub price: Option<String>,
-    /// What would happen if a relay died, for each.
+    /// The effect of losing each relay.
     pub relay_loss: Vec<RelayLossImpact>,
-    /// Circuits on their relays.
+    /// The circuits and their relays.
     pub circuits: Vec<CircuitExplanation>,
-    /// Links, to choose from.
+    /// The links that the user can select.
     pub links: Vec<String>,
-    /// Relays, to choose from.
+    /// The relays that the user can select.
     pub relays: Vec<String>,
-    /// Nodes that did not answer.
+    /// Nodes that did not respond.
     pub silent: Vec<String>,
 }

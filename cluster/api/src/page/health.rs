@@ -1,4 +1,4 @@
-//! The page of health checks.
+//! The health check page.
 
 use std::time::Duration;
 
@@ -14,27 +14,28 @@ use crate::{
 
 mod past;
 
-/// The page.
+/// The health check page.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Mesh {
-    /// The time of the page.
+    /// When the page was generated.
     pub now: WallTime,
-    /// The control node that has judged; nothing where it did not answer, and only verdicts are known.
+    /// The control node that evaluated the probes. `None` if it did not respond, in which case only the verdicts are
+    /// known.
     pub judged_by: Option<String>,
-    /// The thresholds of the vote.
+    /// The voting thresholds.
     pub rules: Rules,
-    /// Every server, the worst first.
+    /// All servers, worst first.
     pub servers: Vec<ServerHealth>,
-    /// The last changes of verdicts, newest first.
+    /// The most recent verdict changes, newest first.
     pub events: Vec<VerdictEvent>,
-    /// What was wrong at earlier moments, oldest first; where it was asked for.
+    /// The history of problems, oldest first. It is only included on request.
     pub past: Vec<Moment>,
     #[doc(hidden)]
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub names: Vec<IngressName>,
 }
 
-/// A host's figures for people, and the badge of stale ones (MH-24).
+/// Formats a host's metrics for display, and returns a badge if they are stale (MH-24).
 #[doc(hidden)]
 pub fn describe_host(host: &HostReport) -> (String, Option<String>) {
     let free = bytes(host.figures.memory_free_bytes);
@@ -43,7 +44,7 @@ pub fn describe_host(host: &HostReport) -> (String, Option<String>) {
     (format!("load {} %, {free} of {all} memory free", host.figures.load_percent), badge)
 }
 
-/// The same as one line.
+/// Like [`describe_host`], but returns a single line.
 #[doc(hidden)]
 pub fn host_line(host: &HostReport) -> String {
     match describe_host(host) {

@@ -1,4 +1,4 @@
-//! The figures that a node reports for the overview.
+//! The statistics that a node reports for the overview page.
 
 use postroad_cluster::id::{NodeId, Role};
 use postroad_core::{level::Level, time::WallTime};
@@ -10,29 +10,29 @@ use crate::status::{
     relays::{Channel, Flows, RelayService},
 };
 
-/// The seconds for which a node reports the turns of its actors.
+/// The number of seconds of actor turn counts that a node reports.
 #[doc(hidden)]
 pub const TURNS_MAX: usize = 20;
 
-/// Sessions and circuits that a node reports; the rest is on its own pages.
+/// The maximum number of sessions, and of circuits, that a node reports. The rest are shown on the node's own pages.
 #[doc(hidden)]
 pub const SHOWN_MAX: usize = 256;
 
-/// Alerts that a node reports; if there are more, they have a common cause.
+/// The maximum number of alerts that a node reports. Any more than that would have a common cause.
 #[doc(hidden)]
 pub const ALERTS_MAX: usize = 16;
 
-/// The actor that leads a ranking, such as the busiest one.
+/// The top actor in a ranking, such as the busiest actor.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct TopActor {
     pub path: String,
-    /// Events that wait for it.
+    /// The number of events in its mailbox.
     pub depth: usize,
-    /// The share of time that its turns take.
+    /// The fraction of time that it spends handling events.
     pub busy_share: f64,
 }
 
-/// The session of a node with a relay.
+/// A node's session with a relay.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SessionStats {
     pub relay: NodeId,
@@ -41,47 +41,47 @@ pub struct SessionStats {
     /// Whether its packets travel over TCP.
     #[serde(default)]
     pub over_tcp: bool,
-    /// Its last round trip, in microseconds.
+    /// The latest round-trip time, in microseconds.
     pub round_trip_us: Option<u64>,
     /// Why the last attempt or session ended.
     pub last_error: Option<String>,
 }
 
-/// The numbers of a circuit.
+/// The statistics of a circuit.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CircuitStats {
     /// The node at the other end.
     pub peer: NodeId,
-    /// The circuit's number: two nodes may have several.
+    /// The circuit number. Two nodes may have several circuits between them.
     #[serde(default)]
     pub circuit: u64,
     /// The relay that carries it.
     pub relay: Option<NodeId>,
     /// Why it is on that relay.
     pub choice: String,
-    /// Moves so far.
+    /// The number of moves so far.
     pub moves: u64,
-    /// The reason of its last move.
+    /// The reason for the last move.
     pub move_reason: Option<String>,
-    /// Whether its relay is silent and there is no other.
+    /// Whether its relay is unresponsive and no other relay is available.
     pub stranded: bool,
     /// Bytes sent and received.
     pub bytes: u64,
-    /// Open flows on it.
+    /// The number of open flows.
     pub flows: u64,
     pub channels: Vec<Channel>,
 }
 
-/// One node.
+/// The statistics of one node.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct NodeStats {
-    /// Its number.
+    /// The node ID.
     pub id: NodeId,
     pub name: String,
     pub roles: Vec<Role>,
-    /// When these were true, by its wall clock: up to a second before it sent them.
+    /// When the statistics were collected, by the node's wall clock. This is up to one second before they were sent.
     pub now: WallTime,
-    /// Its wall clock when it sent them; older releases do not report it.
+    /// The node's wall clock when it sent the statistics. Older releases do not report it.
     #[serde(default)]
     pub clock: Option<WallTime>,
     /// The release that it runs.
@@ -89,7 +89,7 @@ pub struct NodeStats {
     /// The cluster's format level, as far as this node knows it.
     #[serde(default)]
     pub level: Level,
-    /// Its own severity.
+    /// The severity of the node's own problems.
     pub severity: Severity,
     /// How many problems it has.
     pub problems: usize,
@@ -97,33 +97,33 @@ pub struct NodeStats {
     pub down: usize,
     /// Restarts since it started.
     pub restarts: u64,
-    /// Events that wait in all mailboxes.
+    /// The total number of events in all mailboxes.
     pub depth: usize,
-    /// The actor for which most events wait.
+    /// The actor with the most events in its mailbox.
     pub deepest: Option<TopActor>,
     pub busiest: Option<TopActor>,
-    /// Turns of all actors in each of the last seconds, oldest first.
+    /// The total number of actor turns per second for the last few seconds, oldest first.
     pub turns: Vec<u32>,
     pub flows: Flows,
-    /// Its sessions.
+    /// The node's relay sessions.
     pub ways: Vec<SessionStats>,
     pub circuits: Vec<CircuitStats>,
     pub relay: Option<RelayService>,
-    /// Certificate and lease, which end unless they are renewed.
+    /// The certificate and the lease, both of which expire unless they are renewed.
     pub watch: Renewals,
-    /// Its part in the control plane, on control nodes.
+    /// The node's Raft status, if it is a control node.
     pub member: Option<MemberStatus>,
-    /// Its problems that other nodes cannot see, worst first.
+    /// The node's problems that other nodes cannot detect, worst first.
     #[serde(rename = "alarms", default)]
     pub alerts: Vec<Problem>,
-    /// The relays that it avoids since they have failed, and how often each has.
+    /// The relays that the node avoids because they have failed, each with its failure count.
     #[serde(default)]
     pub failing_relays: Vec<(NodeId, u32)>,
 }
 
 impl NodeStats {
-    /// The report with the number of the node that sent it, and with its lists cut to their limits. The node may be
-    /// compromised, and pages compare the reports of all nodes.
+    /// Overwrites the node ID with the sender's ID and truncates the lists to their limits. This is necessary because
+    /// the sender may be compromised, and pages compare the reports of all nodes.
     #[must_use]
     pub fn checked(mut self, node: NodeId) -> Self {
         self.id = node;
@@ -136,35 +136,35 @@ impl NodeStats {
     }
 }
 
-/// A member of the group, as it reports itself with its stats.
+/// The Raft status that a control node reports with its statistics.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MemberStatus {
     /// `leader`, `follower`, `candidate`, `learner` or `stopped`.
     pub role: String,
-    /// The term that it knows.
+    /// The latest term that the node knows.
     pub term: u64,
-    /// The node that it gave its vote to in that term.
+    /// The node that it voted for in that term.
     pub voted_for: NodeId,
-    /// The last entry of its log.
+    /// The index of the last entry in its log.
     pub log: u64,
-    /// How far it knows the log to be committed.
+    /// The index of the last entry that it knows to be committed.
     pub committed: u64,
-    /// How far it has applied it.
+    /// The index of the last entry that it has applied.
     pub applied: u64,
-    /// The last entry in its snapshot.
+    /// The index of the last entry in its snapshot.
     pub snapshot: Option<u64>,
-    /// The last entry that it has removed from its log.
+    /// The index of the last entry that it has purged from its log.
     pub purged: Option<u64>,
 }
 
-/// A term that this node has seen.
+/// A Raft term that this node has seen.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Term {
-    /// Its number.
+    /// The term number.
     pub term: u64,
     pub leader: Option<String>,
-    /// Why it began, if the node saw that.
+    /// Why the term started, if the node observed the cause.
     pub cause: Option<String>,
-    /// When the node saw it first.
+    /// When the node first saw the term.
     pub since: WallTime,
 }

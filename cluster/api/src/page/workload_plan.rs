@@ -1,19 +1,19 @@
-//! The page that says what the leader does next with a workload, or what it waits for.
+//! The page that shows the leader's next step for a workload, or what the leader is waiting for.
 
 use serde::{Deserialize, Serialize};
 
-/// What the leader's planner finds for a workload at the moment of the request.
+/// The leader's plan for a workload at the time of the request.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct WorkloadPlan {
     pub workload: String,
     pub leader: String,
     pub decision: Decision,
-    /// The concern that decides, unless the leader has nothing to do.
+    /// The planner concern that made the decision. `None` if the leader has nothing to do.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub concern: Option<String>,
-    /// The change or the reason for the wait, in words.
+    /// A description of the change, or of the reason for waiting.
     pub reason: String,
-    /// The other concerns whose work cannot go on yet, in their order of precedence.
+    /// The other concerns whose work cannot continue yet, in order of precedence.
     pub pending: Vec<PendingConcern>,
 }
 

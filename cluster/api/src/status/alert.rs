@@ -1,4 +1,4 @@
-//! The alerts that were sent or wait, and the result of a test.
+//! The status of sent and pending alerts, and the result of an alert test.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,38 +9,38 @@ use serde::{Deserialize, Serialize};
 /// All alerts.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Alerts {
-    /// The time of the answer.
+    /// When the response was generated.
     pub now: WallTime,
-    /// The open ones, the worst first.
+    /// The open alerts, worst first.
     pub open: Vec<AlertDetails>,
     /// Alert messages that some integration has not delivered yet, oldest first.
     pub waiting: Vec<Waiting>,
-    /// Alert messages that were given up, since the last one that reported this.
+    /// The number of alert messages that were dropped since the last message that reported such a loss.
     pub lost: u32,
-    /// Problems without an alert, since too many are open; nothing where the leader did not answer.
+    /// Problems that have no alert because too many alerts are open. Empty if the leader did not respond.
     #[serde(default)]
     pub omitted: Vec<OmittedProblems>,
-    /// Why the last attempt failed, by integration; nothing where the leader did not answer.
+    /// The last delivery error of each integration. Empty if the leader did not respond.
     pub failures: BTreeMap<Integration, String>,
-    /// The integrations of the node that leads; nothing where it did not answer.
+    /// The integrations that are configured on the leader. `None` if the leader did not respond.
     pub integrations: Option<BTreeSet<Integration>>,
 }
 
-/// A problem of which people were notified, or are about to be.
+/// A problem for which a notification has been sent or is pending.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AlertDetails {
-    /// The problem as it was then.
+    /// The problem as it was at the time of the notification.
     pub problem: Problem,
-    /// When that was; nothing while the alert message waits.
+    /// When the notification was sent. `None` while the alert message is pending.
     pub notified: Option<WallTime>,
-    /// The node that has notified them.
+    /// The node that sent the notification.
     pub by: Option<String>,
 }
 
-/// Problems without an alert, since too many are open.
+/// Problems that have no alert because too many alerts are open.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OmittedProblems {
-    /// The node that alone reports them; nothing for those that are known of the fleet.
+    /// The only node that reports these problems. `None` for cluster-wide problems.
     pub node: Option<String>,
     pub count: usize,
 }
@@ -48,16 +48,16 @@ pub struct OmittedProblems {
 /// An alert message that some integration has not delivered yet.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Waiting {
-    /// Its number.
+    /// The message ID.
     pub id: u64,
     pub kind: AlertKind,
-    /// When it was made.
+    /// When the message was created.
     pub at: WallTime,
-    /// How many problems it is about.
+    /// The number of problems that the message covers.
     pub count: u32,
 }
 
-/// The result of a test of one integration.
+/// The result of testing one integration.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TestResult {
     pub integration: Integration,

@@ -1,4 +1,4 @@
-//! The state of a database balancer, of its ports and of its database nodes.
+//! The status of a database balancer, its ports and its database nodes.
 
 use std::net::SocketAddr;
 
@@ -24,7 +24,7 @@ pub enum BalancerState {
     NotListed,
 }
 
-/// A balancer as its node shows it.
+/// A balancer as reported by the node that hosts it.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct BalancerRoleStatus {
     pub name: String,
@@ -32,14 +32,15 @@ pub struct BalancerRoleStatus {
     pub standing: BalancerState,
     /// The log entry that last changed it.
     pub changed: Option<u64>,
-    /// What is wrong, in a sentence.
+    /// A one-sentence description of the error, if there is one.
     pub error: Option<String>,
     /// Its full status, while it runs.
     pub status: Option<BalancerStatus>,
 }
 
 impl BalancerRoleStatus {
-    /// The same as reported to control nodes; `None` for one that is not assigned to this node.
+    /// Converts the status to a report for the control nodes. Returns `None` if the balancer is not assigned to this
+    /// node.
     #[must_use]
     pub fn report(&self) -> Option<BalancerReport> {
         let short = |text: &String| text.chars().take(ERROR_CHARACTERS_MAX).collect();
@@ -54,22 +55,22 @@ impl BalancerRoleStatus {
 /// The state of a balancer.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BalancerStatus {
-    /// The version of the program.
+    /// The version of the binary.
     pub version: String,
     /// Milliseconds since it started.
     pub uptime_ms: u64,
-    /// The generation of the present choice of a primary.
+    /// The generation of the current choice of primary.
     pub generation: u64,
-    /// The node that takes writes.
+    /// The node that accepts writes.
     pub primary: Option<String>,
     pub epoch: Option<u64>,
     /// Why there is no primary.
     pub no_primary: Option<String>,
-    /// Nodes that are primaries in the same epoch, so that none is chosen.
+    /// Nodes that are all primaries in the same epoch, which prevents any of them from being chosen.
     pub ambiguous: Vec<String>,
     /// Write connections that are still open to a former primary.
     pub old_write_connections: u64,
-    /// The maximum of open connections.
+    /// The maximum number of open connections.
     pub connections_max: u64,
     pub ports: Vec<PortStatus>,
     /// The nodes by id.
@@ -77,19 +78,19 @@ pub struct BalancerStatus {
 }
 
 impl BalancerStatus {
-    /// Connections that were refused on both ports.
+    /// Returns the total number of rejected connections on both ports.
     pub fn refused(&self) -> u64 {
         self.ports.iter().map(|port| port.totals.refused).sum()
     }
 }
 
-/// One port.
+/// The status of one port.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PortStatus {
     pub port: Port,
-    /// The address where it listens, or will.
+    /// The address on which the port listens or will listen.
     pub address: SocketAddr,
-    /// Why it does not listen, if so.
+    /// Why the port is not listening, if it is not.
     #[serde(default)]
     pub failure: Option<String>,
     /// Its counters.
@@ -97,16 +98,16 @@ pub struct PortStatus {
     pub totals: Totals,
 }
 
-/// One node.
+/// The status of one database node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NodeStatus {
-    /// What its probes found.
+    /// The results of its probes.
     #[serde(flatten)]
     pub report: NodeReport,
     /// This balancer's open connections to it.
     #[serde(flatten)]
     pub open: Counts,
-    /// The load by which reads are routed: open connections, plus active ones times their weight.
+    /// The load score that is used to route reads: the open connections plus the weighted active connections.
     pub score: u64,
 }
 
@@ -115,15 +116,15 @@ pub struct NodeStatus {
 pub struct Totals {
     /// Connections that were routed to a node.
     pub passed: u64,
-    /// Connections that were refused, since there was no node for them.
+    /// Connections that were rejected because no node was available.
     pub refused: u64,
 }
 
 /// Open connections to one node.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Counts {
-    /// Through the write port.
+    /// Connections through the write port.
     pub rw: u64,
-    /// Through the read port.
+    /// Connections through the read port.
     pub ro: u64,
 }

@@ -1,18 +1,18 @@
-//! How well a node can answer for its cluster now. A command chooses among the hosts of its context by this.
+//! How well a node is currently connected to its cluster. Commands use this to choose among the hosts of their context.
 
 use serde::{Deserialize, Serialize};
 
-/// The best comes first.
+/// A node's connection to the cluster, ordered from best to worst.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 #[non_exhaustive]
 pub enum Contact {
-    /// The node, or the control node that it asks, reaches a leader with a majority.
+    /// The node, or the control node that it queries, can reach a leader that has a quorum.
     Leader,
-    /// A control node that reaches none. It has the state that it last knew.
+    /// A control node that cannot reach a leader. It has its last known state.
     NoLeader,
-    /// Another node that reaches none.
+    /// Any other node that cannot reach a leader.
     CutOff,
-    /// The node does not answer on its own host.
+    /// The node does not respond on its own host.
     Silent,
 }

@@ -1,4 +1,4 @@
-//! The control nodes, and what their leader knows of the other nodes.
+//! The status of the control nodes, and the leader's view of the other nodes.
 
 use std::collections::BTreeMap;
 
@@ -11,40 +11,40 @@ use postroad_cluster::{
 use postroad_core::{level::Level, time::WallTime};
 use serde::{Deserialize, Serialize};
 
-/// The control plane.
+/// The control plane as seen by one node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ControlView {
-    /// The node whose view this is.
+    /// The node that reports this view.
     pub seen_by: NodeId,
-    /// Who leads, as far as it knows.
+    /// The leader, as far as that node knows.
     pub leader: Option<NodeId>,
-    /// The newest term.
+    /// The latest term.
     pub term: u64,
-    /// Since when that node has seen this leader lead.
+    /// When that node first saw the current leader.
     pub leads_since: WallTime,
-    /// Why the term began, where that node saw it.
+    /// Why the term started, if that node observed the cause.
     pub cause: Option<String>,
-    /// The end of its log.
+    /// The index of the last entry in that node's log.
     pub log: u64,
-    /// How far it is committed.
+    /// The index of the last committed entry.
     pub committed: u64,
-    /// How far it is applied there.
+    /// The index of the last entry that the node has applied.
     pub applied: u64,
     /// Whether a membership change is in progress.
     pub changing: bool,
-    /// Why its member of the group has stopped, if it has.
+    /// Why the node's Raft member has stopped, if it has.
     pub stopped: Option<String>,
     /// Every control node.
     pub members: Vec<Member>,
 }
 
 impl ControlView {
-    /// The members that vote.
+    /// Returns the voting members.
     pub fn voters(&self) -> impl Iterator<Item = &Member> {
         self.members.iter().filter(|member| member.votes)
     }
 
-    /// How many voters may be lost before the majority is. Those whose state is unknown count as live.
+    /// Returns how many voters can fail without losing quorum. Voters whose state is unknown count as live.
     #[must_use]
     pub fn can_lose(&self) -> u64 {
         let voters = self.voters().count() as u64;
@@ -52,7 +52,7 @@ impl ControlView {
         if self.leader.is_none() || voters == 0 { 0 } else { live.saturating_sub(voters / 2 + 1) }
     }
 
-    /// The follower that answered the longest time ago.
+    /// Returns the follower whose last response is the oldest.
     #[must_use]
     pub fn slowest(&self) -> Option<&Member> {
         self.members.iter().filter(|member| member.silent_ms.is_some()).max_by_key(|member| member.silent_ms)
@@ -62,92 +62,93 @@ impl ControlView {
 /// A control node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Member {
-    /// Its number.
+    /// The node ID.
     pub id: NodeId,
     pub name: String,
-    /// Where others reach it.
+    /// The address at which other nodes reach it.
     pub address: Option<String>,
     pub votes: bool,
     /// Whether the log is replicated to it.
     pub learns: bool,
-    /// Whether the authority has certified it, so that it issues and signs.
+    /// Whether the authority has certified it, which allows it to issue certificates and to sign.
     pub certified: bool,
-    /// Whether it answers; known to the leader only.
+    /// Whether it responds. Only the leader knows this.
     pub live: Option<bool>,
-    /// How many entries it is behind; known to the leader only.
+    /// How many log entries it is behind. Only the leader knows this.
     pub lag_entries: Option<u64>,
-    /// How long ago the leader found that it had lost acknowledged entries, in milliseconds.
+    /// The time since the leader detected that this member had lost acknowledged entries, in milliseconds.
     #[serde(default)]
     pub reverted_ms: Option<u64>,
-    /// How long ago the last message was sent that it answered, in milliseconds.
+    /// The time since the leader sent the last message to which this member responded, in milliseconds.
     pub silent_ms: Option<u64>,
 }
 
-/// A member of the fleet.
+/// A summary of one node in the cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NodeSummary {
-    /// Its number.
+    /// The node ID.
     pub id: NodeId,
     pub name: Name,
-    /// Open flows, by its last report to the present leader; nothing once that is too old.
+    /// The number of open flows in its last report to the current leader. `None` once that report is stale.
     pub flows: Option<u64>,
-    /// The version of its snapshot, by that report.
+    /// The snapshot version in that report.
     pub snapshot: Option<u64>,
-    /// How long ago that report came, in milliseconds.
+    /// The age of that report, in milliseconds.
     #[serde(default)]
     pub heard_ms: Option<u64>,
-    /// The release that it runs, where that is known.
+    /// The release that it runs, if known.
     #[serde(default)]
     pub release: Option<String>,
-    /// The highest format level that it reads, where that is known.
+    /// The highest format level that it supports, if known.
     #[serde(default)]
     pub level: Option<Level>,
 }
 
-/// The connection of this node to a control node.
+/// This node's connection to a control node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ControlConnection {
     /// The control node.
     pub node: NodeId,
-    /// Its name, or its number.
+    /// The control node's name, or its ID if the name is unknown.
     pub name: String,
-    /// Where it is dialled.
+    /// The address that is dialled.
     pub address: String,
     /// Whether it is established.
     pub up: bool,
-    /// Failed attempts in a row.
+    /// The number of consecutive failed attempts.
     pub failures: u32,
     /// Why the last attempt failed or the connection ended.
     pub last_failure: Option<String>,
 }
 
-/// What only the leader knows: the state of its followers, and what nodes have reported to it.
+/// Information that only the leader has: the state of its followers and the reports that nodes have sent to it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LeaderFacts {
     /// The control plane as the leader sees it.
     pub control: ControlView,
     /// The last report of each node.
     pub reports: BTreeMap<NodeId, FleetReport>,
-    /// How long ago each of them came, in milliseconds.
+    /// The age of each report, in milliseconds.
     pub silent_ms: BTreeMap<NodeId, u64>,
-    /// The releases of the nodes; an older leader knows none.
+    /// The releases that the nodes run. Empty if the leader runs an older release.
     #[serde(default)]
     pub releases: Announcements,
 }
 
 impl LeaderFacts {
-    /// Whether a node has reported lately, and has not lost most of its relays since.
+    /// Returns whether a node has reported recently and has not lost most of its relays since then.
     pub fn hears(&self, node: NodeId) -> bool {
         self.fresh_ms(node).is_some_and(|silent_ms| !self.has_lost_relays(node, silent_ms))
     }
 
-    /// The age of a node's report, if that still counts.
+    /// Returns the age of a node's report, unless the report is stale.
     fn fresh_ms(&self, node: NodeId) -> Option<u64> {
         self.silent_ms.get(&node).copied().filter(|ms| u128::from(*ms) <= REPORT_STALE.as_millis())
     }
 
-    /// Whether most of the other relays in a node's last report have lost its session after that report, and long enough
-    /// ago. One relay that restarts or lies decides nothing, unless it is the only one.
+    /// Returns whether most of the other relays in a node's last report lost their session with the node after that
+    /// report, and at least `SESSIONS_LOST_AFTER` ago. A single relay that restarts or lies cannot decide the result,
+    /// unless it is the only relay.
     fn has_lost_relays(&self, node: NodeId, silent_ms: u64) -> bool {
         let after_ms = SESSIONS_LOST_AFTER.as_millis() as u64;
         let Some(report) = self.reports.get(&node) else { return false };

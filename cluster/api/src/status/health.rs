@@ -1,4 +1,4 @@
-//! The health of servers, and what each checker sees of them.
+//! The health of servers, and each checker's observations of them.
 
 use std::{collections::BTreeMap, net::IpAddr};
 
@@ -10,30 +10,30 @@ use postroad_cluster::{
 use postroad_core::{collect::StableSort, time::WallTime};
 use serde::{Deserialize, Serialize};
 
-/// A probe that takes so many times longer than usual is slow.
+/// A probe is slow if it takes more than this multiple of its usual time.
 const SLOW_FACTOR: u32 = 5;
 
-/// One that takes no longer than this is not, whatever is usual: nobody notices.
+/// A probe that takes no longer than this is never slow, regardless of its usual time, because nobody would notice.
 const SLOW_MS_MIN: u32 = 150;
 
-/// The state of a server, the worst first.
+/// The state of a server, ordered from worst to best.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum ServerState {
-    /// Its own node finds its service down.
+    /// The server's own node reports that the service is down.
     Unavailable,
-    /// A quorum does not reach it.
+    /// A quorum of probers cannot reach the server.
     Unreachable,
-    /// A checker does not reach it.
+    /// A checker cannot reach the server.
     Blocked,
-    /// Others are preferred to it, since not every prober always reaches it.
+    /// Other servers are preferred, because not every prober reaches this one reliably.
     Marked,
-    /// It gets connections.
+    /// The server receives connections.
     Ok,
 }
 
 impl ServerState {
-    /// The name that people read.
+    /// Returns the display name.
     #[must_use]
     pub const fn as_str(self) -> &'static str {
         match self {
@@ -46,15 +46,15 @@ impl ServerState {
     }
 }
 
-/// A server with all that is known of it.
+/// The full health information for a server.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ServerHealth {
     pub name: String,
-    /// `host:port` as clients dial it.
+    /// The `host:port` that clients connect to.
     pub address: Option<String>,
-    /// How clients begin.
+    /// The protocol with which clients start a connection.
     pub protocol: Protocol,
-    /// The node that runs there.
+    /// The node that runs on the server.
     pub node: Option<String>,
     pub zone: Option<String>,
     /// The routes that it serves.
@@ -62,35 +62,37 @@ pub struct ServerHealth {
     /// Whether its node is a checker.
     pub checker: bool,
     pub state: ServerState,
-    /// Since when it has it; nothing for one that always was ok.
+    /// When the server entered its state. `None` if it has always been ok.
     pub since: Option<WallTime>,
-    /// Why, as a sentence with the votes.
+    /// A sentence that explains the state, including the votes.
     pub evidence: Option<String>,
-    /// What would end it, as a sentence.
+    /// A sentence that describes what would clear the state.
     pub clears: Option<String>,
-    /// Its node does not answer: it is powered off or cut off, and nobody here can tell which (MH-26).
+    /// Whether the server's node does not respond. It is either powered off or partitioned, and the cluster cannot tell
+    /// which (MH-26).
     pub no_data: bool,
-    /// How many independent probers it has; nothing where the leader did not say.
+    /// The number of independent probers. `None` if the leader did not report it.
     pub independent: Option<usize>,
-    /// What each prober has found, by its name; nothing where the leader did not say.
+    /// The observations of each prober, by name. Empty if the leader did not report them.
     #[serde(rename = "witnesses")]
     pub probers: BTreeMap<String, Sight>,
-    /// The figures in the last report of its own node.
+    /// The host metrics from the last report of the server's own node.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub host: Option<HostReport>,
 }
 
-/// The figures of a server's host, with their age.
+/// The metrics of a server's host, and their age.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HostReport {
     pub figures: HostFigures,
     pub age_ms: u64,
-    /// Whether newer ones are overdue.
+    /// Whether newer metrics are overdue.
     pub stale: bool,
 }
 
 impl ServerHealth {
-    /// What its probes find now. `evidence` dates from the last change of its state, so it may be hours old.
+    /// Describes the current probe failures. In contrast, `evidence` dates from the last state change and may be hours
+    /// old.
     #[must_use]
     pub fn failures_now(&self) -> Option<String> {
         let is_own = |prober: &str| self.node.as_deref() == Some(prober);
@@ -103,33 +105,33 @@ impl ServerHealth {
     }
 }
 
-/// What a prober has found of a server.
+/// One prober's observations of a server.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Sight {
     /// The prober's zone.
     pub zone: Option<String>,
-    /// What it thinks; nothing while its probes are too old to count.
+    /// The prober's assessment. `None` if its probes are too old to count.
     pub opinion: Option<Opinion>,
     /// Whether its probes often fail.
     pub lossy: bool,
-    /// Why its claims do not count, if so.
+    /// Why the prober's results are ignored, if they are.
     pub doubt: Option<String>,
     /// How long its last successful probe took, in milliseconds.
     pub took_ms: Option<u32>,
-    /// How long they usually take.
+    /// How long its probes usually take.
     pub usual_ms: Option<u32>,
-    /// Why the last one failed.
+    /// Why the last probe failed.
     pub error: Option<String>,
-    /// Since when all have failed.
+    /// When the current run of failed probes started.
     pub failing_since: Option<WallTime>,
-    /// How long ago the last one was reported, in milliseconds.
+    /// The time since the last probe was reported, in milliseconds.
     pub age_ms: u64,
-    /// When the server's certificate ends.
+    /// When the server's certificate expires.
     pub certificate_ends: Option<WallTime>,
 }
 
 impl Sight {
-    /// Whether its last probe took far longer than they usually do, as where packets are lost.
+    /// Returns whether the last probe took much longer than usual, for example because of packet loss.
     #[must_use]
     pub fn is_slow(&self) -> bool {
         let Some(took) = self.took_ms else { return false };
@@ -138,49 +140,50 @@ impl Sight {
     }
 }
 
-/// A host name of the ingress in DNS.
+/// A DNS name of the ingress.
 #[doc(hidden)]
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct IngressName {
     pub name: String,
-    /// What its records should have. There are none if no node of it knows a public address.
+    /// The addresses that its DNS records should contain. Empty if none of its nodes has a known public address.
     pub addresses: Vec<IpAddr>,
     /// The other addresses of its nodes, by node.
     pub left_out: BTreeMap<String, Vec<IpAddr>>,
-    /// Whether `health.dns_command` has set these addresses; nothing if the leader has no command, or did not say.
+    /// Whether `health.dns_command` has published these addresses. `None` if the leader has no such command or did not
+    /// report it.
     pub is_published: Option<bool>,
 }
 
-/// What was wrong at an earlier moment.
+/// The problems at an earlier point in time.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Moment {
     pub at: WallTime,
-    /// What probers thought of servers that they did not steadily reach, by server and prober.
+    /// The probers' assessments of servers that they did not reach reliably, by server and prober.
     pub opinions: BTreeMap<String, BTreeMap<String, Opinion>>,
-    /// Servers that got no new connections.
+    /// Servers that received no new connections.
     pub verdicts: BTreeMap<String, Verdict>,
 }
 
-/// How many servers there are in which state, as the cluster has agreed.
+/// The number of servers in each state, according to the cluster state.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HealthSummary {
     pub servers: usize,
-    /// Those that get no new connections.
+    /// The number of servers that receive no new connections.
     pub hidden: usize,
-    /// The same by their verdicts.
+    /// The hidden servers, counted by verdict.
     pub by_verdict: BTreeMap<Verdict, usize>,
-    /// Those that others are preferred to.
+    /// The number of servers over which other servers are preferred.
     pub marked: usize,
 }
 
-/// The sentence for a server whose own node gets this error.
+/// Describes a server whose own node gets `error` when it checks the service.
 #[doc(hidden)]
 pub fn own_failure(error: &str) -> String {
     format!("its own node finds the service down: {error}")
 }
 
-/// How many probers fail, with each cause once, the most frequent first; `None` if none fails. `probes` has each
-/// prober's name and the error of its last probe.
+/// Describes how many probers are failing and lists each cause once, most frequent first. Returns `None` if no prober
+/// is failing. `probes` yields each prober's name and the error of its last probe.
 #[doc(hidden)]
 pub fn describe_failures(probes: impl Iterator<Item = (String, Option<String>)>) -> Option<String> {
     let mut all = 0;

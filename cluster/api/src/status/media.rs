@@ -1,4 +1,4 @@
-//! The state of the media agent, its relays and its balancers.
+//! The status of the media agent, its relays and its balancers.
 
 use std::collections::BTreeMap;
 
@@ -14,22 +14,22 @@ use postroad_cluster::{
 use postroad_core::time::WallTime;
 use serde::{Deserialize, Serialize};
 
-/// What the agent knows.
+/// The media agent's status.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AgentStatus {
-    /// The leader's time.
+    /// The current time on the leader.
     pub now: WallTime,
     /// The table, if one was published.
     pub table: Option<Table>,
-    /// The last versions, the newest first.
+    /// The most recent versions, newest first.
     pub versions: Vec<VersionStatus>,
     /// The table's relays.
     pub relays: Vec<RelayStatus>,
     /// The table's balancers.
     pub balancers: Vec<BalancerStatus>,
-    /// The namespaces with the most subscriptions, over all balancers that report.
+    /// The namespaces with the most subscriptions across all reporting balancers.
     pub namespaces: Vec<NamespaceLoad>,
-    /// How many namespaces the bound on load keeps away from their relay.
+    /// The number of namespaces that the load limit keeps off their preferred relay.
     pub overflow: usize,
 }
 
@@ -39,11 +39,12 @@ pub struct VersionStatus {
     /// When it was published.
     pub at: WallTime,
     pub reason: String,
-    /// The balancers that have last reported it.
+    /// The balancers whose latest report has this version.
     pub used_by: Vec<Name>,
-    /// By balancer, how long it took there; nothing for one that has not taken it. Empty if an earlier leader published it.
+    /// How long the version took to reach each balancer, or `None` for a balancer that has not applied it. Empty if an
+    /// earlier leader published the version.
     pub after_ms: BTreeMap<Name, Option<u64>>,
-    /// The last balancer to take it, once all have.
+    /// The last balancer to apply the version, once all have applied it.
     pub slowest: Option<Arrival>,
 }
 
@@ -51,22 +52,22 @@ pub struct VersionStatus {
 pub struct RelayStatus {
     pub name: Name,
     pub address: String,
-    /// Its state; nothing while no balancer reports on it.
+    /// The relay's state. `None` while no balancer reports on it.
     pub state: Option<RelayState>,
-    /// Why it is not up for all balancers.
+    /// Why the relay is not up for all balancers.
     pub reason: Option<String>,
-    /// The subscriptions of the namespaces that balancers report.
+    /// The number of subscriptions in the namespaces that the balancers report.
     pub subscriptions: u64,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BalancerStatus {
-    /// Its node.
+    /// The name of the balancer's node.
     pub name: Name,
-    /// How long ago it has reported to this leader.
+    /// The time since it last reported to this leader.
     pub heard_ms: Option<u64>,
-    /// Whether that is too long ago to say anything about the present.
+    /// Whether its last report is too old to reflect its current state.
     pub is_silent: bool,
-    /// What it has said then, without its namespaces.
+    /// Its last report, without the namespaces.
     pub report: Option<BalancerReport>,
 }

@@ -1,4 +1,4 @@
-//! The status of a node, which holds that of every capability.
+//! The status of a node, which includes the status of every capability.
 
 use postroad_cluster::{
     id::{Name, NodeId, Role},
@@ -17,45 +17,45 @@ use crate::status::{
     workload::{WorkloadStatus, backup::ClusterBackups},
 };
 
-/// What may still be lost without an interruption.
+/// How many failures can still be tolerated without an interruption.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CanLose {
-    /// Voting control nodes; `None` on other nodes.
+    /// The number of voting control nodes. `None` unless this is a control node.
     pub controls: Option<u64>,
-    /// Independent relays.
+    /// The number of independent relays.
     pub relays: u64,
 }
 
-/// The node that answers.
+/// The node that sent the response.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AnsweringNode {
-    /// Its number.
+    /// The node ID.
     pub id: NodeId,
     pub name: Name,
     pub roles: Vec<Role>,
-    /// The version and commit of its program; release 0.1.0 does not say.
+    /// The version and commit of its binary. Release 0.1.0 does not report them.
     #[serde(default)]
     pub release: String,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ActorDown {
-    /// Its path in the tree.
+    /// Its path in the supervision tree.
     pub path: String,
     /// Why it is down.
     pub error: Option<String>,
-    /// How long until its restart, in milliseconds; `None` if it will not be restarted.
+    /// The time until it is restarted, in milliseconds. `None` if it will not be restarted.
     pub restart_in_ms: Option<u64>,
 }
 
-/// An actor that needs attention, though it is not down.
+/// An actor that is running but needs attention.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ActorWarning {
-    /// Its path in the tree.
+    /// Its path in the supervision tree.
     pub path: String,
     /// `stuck`, `growing` or `restarting`.
     pub lint: String,
-    /// What was seen, to follow "the actor PATH ".
+    /// What was observed, worded to follow "the actor PATH ".
     pub what: String,
 }
 
@@ -63,17 +63,17 @@ pub struct ActorWarning {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Actors {
     pub count: usize,
-    /// Restarts of all of them since the node started.
+    /// The total number of actor restarts since the node started.
     pub restarts: u64,
     pub down: Vec<ActorDown>,
-    /// Those that need attention.
+    /// The actors that need attention.
     pub warnings: Vec<ActorWarning>,
 }
 
-/// What expires unless it is renewed.
+/// The state of everything that expires unless it is renewed.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Renewals {
-    /// When the node's certificate ends.
+    /// When the node's certificate expires.
     pub certificate_expires: WallTime,
     pub certificate_renews: WallTime,
     /// Why the last renewal failed.
@@ -84,75 +84,76 @@ pub struct Renewals {
     pub lease_ends: Option<WallTime>,
 }
 
-/// The whole answer.
+/// The complete status response.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Status {
     pub cluster: Name,
-    /// The fingerprint of the cluster's authority, which a joining host compares.
+    /// The fingerprint of the cluster's authority. A joining host uses it to verify the cluster.
     #[serde(default)]
     pub fingerprint: Option<String>,
     /// The cluster's format level, as far as this node knows it.
     #[serde(default)]
     pub level: Level,
-    /// The node that answers.
+    /// The node that sent the response.
     pub node: AnsweringNode,
-    /// The time of the answer.
+    /// When the response was generated.
     pub now: WallTime,
-    /// The worst of the problems.
+    /// The highest severity among the problems.
     pub severity: Severity,
-    /// What may still be lost.
+    /// The failures that can still be tolerated.
     pub can_lose: CanLose,
     /// The problems, worst first.
     pub problems: Vec<Problem>,
-    /// The control plane; on control nodes.
+    /// The control plane. Only set on control nodes.
     pub control: Option<ControlView>,
-    /// The fleet; on control nodes.
+    /// All nodes of the cluster. Only set on control nodes.
     pub nodes: Vec<NodeSummary>,
     /// The relays that this node knows.
     pub relays: Relays,
-    /// How many links there are: all of the cluster on a control node, else this node's.
+    /// The number of links in the cluster if this is a control node, and otherwise the number of this node's links.
     pub link_count: usize,
     /// The links of this node.
     pub links: Vec<Link>,
     /// The database balancers that are assigned to this node or configured on it.
     #[serde(default)]
     pub balancers: Vec<BalancerRoleStatus>,
-    /// How many servers there are in which state; on control nodes.
+    /// The number of servers in each state. Only set on control nodes.
     #[serde(default)]
     pub health: HealthSummary,
-    /// The workloads; on control nodes.
+    /// The workloads. Only set on control nodes.
     #[serde(default)]
     pub workloads: Vec<WorkloadStatus>,
-    /// Where backups go, while they are on; on control nodes.
+    /// Where backups are stored. Only set on control nodes, and only if backups are enabled.
     #[doc(hidden)]
     #[serde(default)]
     pub backups: Option<Box<ClusterBackups>>,
-    /// The host names that are served with TLS; on control nodes.
+    /// The host names that are served with TLS. Only set on control nodes.
     #[serde(default)]
     pub certificates: Vec<CertificateStatus>,
     /// This node's media balancer.
     #[serde(default)]
     pub media: Option<BalancerReport>,
-    /// The update that is running, paused or failed, in one line; on control nodes.
+    /// A one-line summary of a running, paused or failed update. Only set on control nodes.
     #[serde(default)]
     pub update: Option<String>,
     pub flows: Flows,
-    /// The circuits of this node, each with the relay that carries it and why.
+    /// This node's circuits, each with its relay and the reason for choosing that relay.
     pub circuits: Vec<Circuit>,
-    /// The sessions of this node.
+    /// This node's relay sessions.
     pub sessions: Vec<Session>,
-    /// The connections of this node to control nodes.
+    /// This node's connections to control nodes.
     pub controls: Vec<ControlConnection>,
-    /// The relay service, on relays.
+    /// The relay service. Only set on relays.
     pub relay_service: Option<RelayService>,
-    /// What expires unless it is renewed.
+    /// The state of everything that expires unless it is renewed.
     pub renewals: Renewals,
     /// The actors of this node.
     pub actors: Actors,
 }
 
 impl Status {
-    /// Adds problems of the fleet, as a control node knows them. They replace what this node sees of the same.
+    /// Adds the cluster-wide problems that a control node has reported. They replace this node's own reports of the
+    /// same problems.
     pub fn add_problems(&mut self, fleet: Vec<Problem>) {
         let said = |own: &Problem| fleet.iter().any(|problem| problem.covers(own, self.node.name.as_str()));
         self.problems.retain(|own| !said(own));

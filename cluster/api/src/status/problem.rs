@@ -1,32 +1,33 @@
-//! A problem of a node or of the cluster, and its severity.
+//! Problems of a node or of the cluster, and their severity.
 
 use postroad_core::{collect::StableSort, time::WallTime};
 use serde::{Deserialize, Serialize};
 
-/// The maximum of problems that are shown; more of them have a common cause.
+/// The maximum number of problems that are shown. Any more than that would have a common cause.
 #[doc(hidden)]
 pub const PROBLEMS_MAX: usize = 100;
 
-/// Problems that are shown beyond that maximum, since they are that cause. A node has at most two of them.
+/// Problems that are shown even beyond the maximum, because they are that common cause. Each node has at most two of
+/// them.
 const CAUSES: [&str; 4] = ["NODE_SILENT", "CONTROL_SILENT", "RELAY_UNREACHABLE", "RELAYS_NONE"];
 
-/// How bad a problem is, the mildest first.
+/// The severity of a problem, ordered from least to most severe.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Severity {
-    /// Nothing is wrong, and one failure would be survived.
+    /// Nothing is wrong, and a single failure can be tolerated.
     #[default]
     Ok,
-    /// Nothing is broken, but the next failure may interrupt something.
+    /// Nothing is broken, but the next failure may cause an interruption.
     AtRisk,
-    /// Something is broken, and the rest works without it.
+    /// Something is broken, but the rest works without it.
     Degraded,
     /// Something does not work.
     Failing,
 }
 
 impl Severity {
-    /// The name that people read.
+    /// Returns the display name.
     #[must_use]
     pub const fn as_str(self) -> &'static str {
         match self {
@@ -38,42 +39,42 @@ impl Severity {
     }
 }
 
-/// Something that is wrong.
+/// A detected problem.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Problem {
-    /// How bad it is.
+    /// The severity of the problem.
     pub severity: Severity,
-    /// A stable `SCREAMING_SNAKE` word for its kind.
+    /// A stable `SCREAMING_SNAKE` code for the kind of problem.
     pub code: String,
-    /// What it is about: a noun and a name.
+    /// What the problem affects, as a noun followed by a name.
     pub subject: String,
-    /// Since when the answering node has seen it.
+    /// When the responding node first saw the problem.
     pub since: WallTime,
-    /// What was found and its cause, in a sentence without a full stop.
+    /// The problem and its cause, as a sentence without a full stop.
     pub message: String,
-    /// What to do, with the next command.
+    /// What to do, including the next command to run.
     pub hint: String,
-    /// Whether it is one of the node itself, which others do not see.
+    /// Whether the problem is local to the node, so that other nodes cannot detect it.
     #[serde(default)]
     pub local: bool,
 }
 
 impl Problem {
-    /// The noun of a subject such as `relay fra-1` or `link sql on web-1`.
+    /// Returns the noun of a subject such as `relay fra-1` or `link sql on web-1`.
     #[doc(hidden)]
     #[must_use]
     pub fn noun(&self) -> &str {
         self.subject.split(' ').next().unwrap_or_default()
     }
 
-    /// The name that follows the subject's noun. It is empty if there is none.
+    /// Returns the name that follows the subject's noun, or an empty string if there is none.
     #[doc(hidden)]
     #[must_use]
     pub fn name(&self) -> &str {
         self.subject.split(' ').nth(1).unwrap_or_default()
     }
 
-    /// Whether this problem of the fleet says what `node` reports of itself as `own`.
+    /// Returns whether this cluster-wide problem is the same as the problem `own` that `node` reports about itself.
     #[must_use]
     pub fn covers(&self, own: &Self, node: &str) -> bool {
         let rest = self.subject.strip_prefix(own.subject.as_str());
@@ -81,7 +82,7 @@ impl Problem {
     }
 }
 
-/// Puts the worst first, and leaves out those beyond [`PROBLEMS_MAX`] except for the [`CAUSES`].
+/// Sorts the problems worst first, and drops those beyond [`PROBLEMS_MAX`] unless they are in [`CAUSES`].
 #[doc(hidden)]
 pub fn sort(problems: &mut Vec<Problem>) {
     problems.stable_sort_by(|one, other| other.severity.cmp(&one.severity).then(one.since.cmp(&other.since)));
@@ -89,7 +90,7 @@ pub fn sort(problems: &mut Vec<Problem>) {
     problems.extend(beyond.into_iter().filter(|problem| CAUSES.contains(&problem.code.as_str())));
 }
 
-/// The severity of the worst.
+/// Returns the highest severity among the problems.
 #[doc(hidden)]
 pub fn worst(problems: &[Problem]) -> Severity {
     problems.iter().map(|problem| problem.severity).max().unwrap_or_default()

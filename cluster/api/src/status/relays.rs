@@ -1,4 +1,4 @@
-//! The state of relays, and of what a node carries through them.
+//! The status of relays, and of a node's traffic through them.
 
 pub use self::{
     flows::{AvoidedPath, Flows, Lanes, Stall, UsedPath},

@@ -1,31 +1,34 @@
-//! The JSON of what runs on the hosts and is no workload.
+//! JSON types for containers that run on the hosts but are not workloads.
 
 use postroad_cluster::{id::Name, printable::cleaned, workload::limits::SERVICE_BYTES_MAX};
 use serde::{Deserialize, Serialize};
 
-/// A running container that no node has created. Its command, labels and variables may hold secrets, and are left out.
+/// A running container that was not created by a node. Its command, labels and variables are omitted, because they may
+/// contain secrets.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RunningContainer {
     pub name: String,
-    /// Its Compose project and its service; both are empty outside a project.
+    /// The container's Compose project. Both this and `service` are empty if it is not part of a project.
     pub project: String,
     pub service: String,
     pub image: String,
-    /// Such as `80/tcp`, or `8080->80/tcp` if it is published.
+    /// The ports, such as `80/tcp`, or `8080->80/tcp` for a published port.
     pub ports: Vec<String>,
 }
 
 impl RunningContainer {
-    /// The most that are listed of one host. Their answer stays far below the size of a message between nodes.
+    /// The maximum number of containers listed per host. It keeps the response far below the size limit for messages
+    /// between nodes.
     pub const PER_HOST_MAX: usize = 256;
 
-    /// A published range has a port for each of its numbers, and the first ones are enough to recognize it.
+    /// A published range expands to one entry per port, and the first few are enough to recognize it.
     const PORTS_MAX: usize = 8;
 
-    /// The same with short, printable texts. Both the host and the command call this, since the host may be compromised.
+    /// Returns a copy with truncated, printable strings. Both the host and the command call this, because the host may
+    /// be compromised.
     #[must_use]
     pub fn bounded(&self) -> Self {
-        // One character more than a name may have, so that a name that was cut does not pass for a whole one.
+        // Keep one character more than a name may have, so that a truncated name cannot be mistaken for a valid one.
         let cut = |text: &String| cleaned(text, SERVICE_BYTES_MAX + 1);
         Self {
             name: cut(&self.name),
@@ -40,7 +43,7 @@ impl RunningContainer {
 /// The result of `workload list --adoptable`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AdoptablePage {
-    /// In the order of their nodes, and then of their names.
+    /// Sorted by node, and then by name.
     pub adoptable: Vec<Adoptable>,
 }
 
@@ -51,7 +54,7 @@ pub struct Adoptable {
     pub is_project: bool,
     /// Its name on the engine.
     pub name: String,
-    /// A name for its workload, which no workload has yet.
+    /// A suggested workload name that is not in use yet.
     pub workload: Name,
     /// Empty for a single container.
     pub services: Vec<String>,
@@ -60,13 +63,13 @@ pub struct Adoptable {
 }
 
 impl Adoptable {
-    /// Its kind, which is also the flag of `workload adopt` that takes its name.
+    /// Returns the kind, which is also the name of the `workload adopt` flag that selects it.
     #[must_use]
     pub const fn kind(&self) -> &'static str {
         if self.is_project { "project" } else { "container" }
     }
 
-    /// The services of a project, or the image of a container.
+    /// Returns the services of a project, or the image of a container.
     #[must_use]
     pub fn contents(&self) -> String {
         if self.is_project { self.services.join(", ") } else { self.images.join(", ") }

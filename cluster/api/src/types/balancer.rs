@@ -1,4 +1,4 @@
-//! The JSON of database balancers.
+//! JSON types for database balancers.
 
 use std::collections::BTreeMap;
 
@@ -11,69 +11,69 @@ use crate::status::balancer::BalancerRoleStatus;
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Balancer {
     pub name: String,
-    /// The nodes of the database cluster: `host:port` by id.
+    /// The `host:port` of each node in the database cluster, by ID.
     pub databases: BTreeMap<String, String>,
-    /// Who runs it; on a node that is no control node, this one.
+    /// The nodes that run the balancer. A node that is not a control node lists only itself.
     pub on: Vec<BalancerNode>,
-    /// When it was made; known on control nodes.
+    /// When the balancer was created. Only known on control nodes.
     pub made: Option<WallTime>,
-    /// The entry of the log that made or changed it last.
+    /// The log entry that created or last changed the balancer.
     pub changed: Option<u64>,
 }
 
-/// A node that runs a database balancer, by its last report.
+/// A node that runs a database balancer, according to its last report.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BalancerNode {
     /// The node's name.
     pub node: String,
-    /// Whether it runs there; nothing if that node has not reported.
+    /// Whether the balancer is running on the node. `None` if the node has not reported.
     pub runs: Option<bool>,
-    /// Whether it has the present list of database nodes.
+    /// Whether the node has the current list of database nodes.
     pub current: Option<bool>,
-    /// The database node that takes writes, as it sees it.
+    /// The database node that this balancer considers the primary.
     pub primary: Option<String>,
-    /// What is wrong there.
+    /// The error on the node, if there is one.
     pub error: Option<String>,
 }
 
-/// What `balancer show` shows.
+/// The response for `balancer show`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct BalancerDetails {
     pub balancer: Balancer,
-    /// Its state on the node that was asked, if that node runs it.
+    /// The balancer's status on the responding node, if that node runs it.
     pub here: Option<BalancerRoleStatus>,
 }
 
-/// What `balancer add` asks for.
+/// The request for `balancer add`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct BalancerAdd {
     pub name: String,
-    /// The database nodes: `host:port` by id.
+    /// The `host:port` of each database node, by ID.
     pub to: BTreeMap<String, String>,
-    /// The nodes that run it, by name.
+    /// The names of the nodes that run the balancer.
     pub on: Vec<String>,
 }
 
-/// What `balancer set` asks for.
+/// The request for `balancer set`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct BalancerSet {
-    /// Database nodes that are added or get another address.
+    /// Database nodes to add, or whose address changes.
     pub to: BTreeMap<String, String>,
-    /// Database nodes that are taken out.
+    /// Database nodes to remove.
     pub without: Vec<String>,
-    /// Nodes that run it from now on.
+    /// Nodes that start running the balancer.
     pub on: Vec<String>,
-    /// Nodes that no longer run it.
+    /// Nodes that stop running the balancer.
     pub off: Vec<String>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BalancerSetResult {
-    /// The balancer as it is now.
+    /// The balancer after the change.
     pub balancer: Balancer,
-    /// As it was before.
+    /// The balancer before the change.
     pub before: Balancer,
     /// Whether anything has changed.
     pub changed: bool,

@@ -1,4 +1,4 @@
-//! The JSON of the ingress's certificates. No answer holds a key.
+//! JSON types for the ingress's certificates. Responses never contain a key.
 
 use postroad_core::time::WallTime;
 use serde::{Deserialize, Serialize};
@@ -7,11 +7,11 @@ use crate::status::certificate::CertificateStatus;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CertificatePage {
-    /// The time of the answer.
+    /// When the response was generated.
     pub now: WallTime,
-    /// The directory of the authority from which the cluster orders; nothing unless ACME is enabled.
+    /// The directory URL of the ACME CA from which the cluster orders certificates. `None` unless ACME is enabled.
     pub directory: Option<String>,
-    /// Each host name of an `https://` address.
+    /// One entry for each host name in an `https://` address.
     pub certificates: Vec<CertificateStatus>,
 }
 
@@ -20,10 +20,11 @@ pub struct CertificatePage {
 #[serde(deny_unknown_fields)]
 pub struct CertificateEnable {
     pub directory: String,
-    /// The roots by which the authority's server is checked, in DER. Without any, those of each control node apply.
+    /// The DER-encoded root certificates for verifying the ACME server. If there are none, each control node uses its
+    /// own roots.
     #[serde(default)]
     pub roots_base64: Vec<String>,
-    /// It must be true.
+    /// Must be `true`.
     pub agree_terms: bool,
 }
 

@@ -1,4 +1,5 @@
-//! What a control node says about the stored definition of a project. It names services and keys, and never a value.
+//! JSON types in which a control node describes the stored definition of a project. They contain the names of services
+//! and keys, but never values.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -6,55 +7,56 @@ use serde::{Deserialize, Serialize};
 
 use super::overlap::ServiceTraits;
 
-/// What a project's definition was made from. It is kept with the definition, and changes no container.
+/// The source of a project's definition. It is stored with the definition and does not affect any container.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Origin {
-    /// The names of its files, without their directories. A definition of release 0.2.0 has none.
+    /// The names of the Compose files, without their directories. Empty in definitions from release 0.2.0.
     pub files: Vec<String>,
-    /// The name that Compose gave the project at first. It may give another in another directory.
+    /// The name that Compose originally gave the project. Compose may choose a different name in another directory.
     pub project: String,
-    /// The profiles that are on.
+    /// The enabled profiles.
     pub profiles: BTreeSet<String>,
-    /// The services that are on although none of their profiles is, as after `docker compose up SERVICE`.
+    /// The services that are enabled even though none of their profiles is, as after `docker compose up SERVICE`.
     pub services: BTreeSet<String>,
-    /// The services that had ended well when the project was adopted, and that stay one-off.
+    /// The services that had exited successfully when the project was adopted. They remain one-off services.
     pub finished: BTreeSet<String>,
-    /// The `container_name` of each service that has one. A definition of release 0.3.0 has them only as aliases.
+    /// The `container_name` of each service that has one. Definitions from release 0.3.0 only store them as aliases.
     #[doc(hidden)]
     #[serde(skip_serializing_if = "Option::is_none")]
     pub container_names: Option<BTreeMap<String, String>>,
-    /// The hash by which Compose knows that a container of each service is up to date. Without it, `docker compose run`
-    /// would recreate the services that it needs.
+    /// The hash for each service that Compose uses to tell whether a container is up to date. Without it, `docker
+    /// compose run` would recreate the services that it depends on.
     #[doc(hidden)]
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub hashes: BTreeMap<String, String>,
-    /// Whether `start-first` in its files counts. Release 0.3.0 has ignored that key, so its workloads need a consent.
+    /// Whether `start-first` in the Compose files is honoured. Release 0.3.0 ignored that key, so workloads that it
+    /// created need the operator's confirmation first.
     #[doc(hidden)]
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub follows_start_first: bool,
 }
 
-/// How a definition differs from a workload's.
+/// The differences between a definition and the workload's current definition.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Comparison {
-    /// Whether both make the same containers.
+    /// Whether both definitions produce the same containers.
     pub is_same: bool,
     pub differences: Vec<Difference>,
-    /// That of the workload's definition.
+    /// The origin of the workload's definition.
     pub origin: Origin,
-    /// The services of the other definition, or else of the workload's. Nothing below format level 4, where none
-    /// overlaps.
+    /// The services of the submitted definition, or otherwise those of the workload's definition. `None` below format
+    /// level 4, where no service overlaps during an update.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub services: Option<BTreeMap<String, ServiceTraits>>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Difference {
-    /// Empty for what belongs to the whole project, such as a network.
+    /// Empty for project-wide items, such as a network.
     pub service: String,
-    /// Such as `environment.TOKEN`. It is empty if the whole service comes or goes.
+    /// The key, such as `environment.TOKEN`. Empty if the whole service is added or removed.
     pub key: String,
     pub change: KeyChange,
 }

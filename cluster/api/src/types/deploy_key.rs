@@ -1,4 +1,4 @@
-//! The JSON with which a connection gives up its rights, except those of a deploy key.
+//! The request that restricts a connection to the permissions of a deploy key.
 
 use std::collections::BTreeSet;
 
@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct DeployKey {
-    /// What the audit calls it.
+    /// The key's name in the audit log.
     pub name: Name,
     pub workloads: BTreeSet<Name>,
 }

@@ -1,4 +1,4 @@
-//! The JSON of container engines, and of the jobs that a control node gives to a host.
+//! JSON types for container engines, and for the jobs that a control node assigns to a host.
 
 use std::time::Duration;
 
@@ -11,11 +11,11 @@ use serde_json::Value;
 
 use super::{OriginalQuery, storage::StorageTask};
 
-/// The hosts that run workloads and have a container engine in their configuration, and those that have not reported.
+/// The hosts that run workloads and have a container engine configured, plus the hosts that have not reported yet.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct EnginePage {
     pub hosts: Vec<EngineHost>,
-    /// How many relays the cluster has. Strict mode needs three.
+    /// The number of relays in the cluster. Strict mode needs three.
     pub relays: usize,
 }
 
@@ -23,53 +23,57 @@ pub struct EnginePage {
 pub struct EngineHost {
     pub id: NodeId,
     pub node: String,
-    /// The engine of an unreachable host has that as its problem.
+    /// If the host is unreachable, that is reported as the engine's problem.
     pub engine: EngineReport,
-    /// Whether it is a control node, whose word the cluster takes anyway.
+    /// Whether the host is a control node, which the cluster already trusts.
     #[serde(default)]
     pub is_control: bool,
 }
 
-/// What a host is to do.
+/// A task for a host to perform.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case", deny_unknown_fields)]
 pub enum Task {
     /// The result is a `Description`, or null.
     Describe(OriginalQuery),
-    /// The result is a text that is equal on hosts with the same image, or null. No registry is asked.
+    /// The result is a string that is identical on all hosts that have the same image, or null. No registry is
+    /// contacted.
     FindImage { reference: String },
-    /// The result is a `PinnedImage`. Without an id, the host's image of that name is pinned, or else the registry's.
+    /// The result is a `PinnedImage`. Without an ID, this pins the host's image of that name, or the registry's image
+    /// if the host has none.
     Pin { reference: String, id: Option<String> },
-    /// Each of these names its result. They need format level 3.
+    /// Each storage task documents its own result. They require format level 3.
     Storage(StorageTask),
     /// The result is an [`ExecResult`].
     Exec { workload: Name, service: Option<String>, command: Vec<String>, timeout_seconds: u32 },
-    /// The result has a `ListedBackup` for each backup of a workload whose data is on the host. It needs format level 4.
+    /// The result contains a `ListedBackup` for each backup of a workload whose data is on the host. It requires format
+    /// level 4.
     #[doc(hidden)]
     ListBackups { workload: Name },
-    /// The result is the path of a Compose file with which a project runs on the host without Postroad.
+    /// The result is the path of a Compose file that can run the project on the host without Postroad.
     #[doc(hidden)]
     ExportProject { workload: Name },
-    /// The result has a `RunningContainer` for each that no node has created.
+    /// The result contains a `RunningContainer` for each container that was not created by a node.
     #[doc(hidden)]
     ListRunning,
-    /// The result has a `ListedBackup` for each backup of the cluster's own state. The host must be a control node.
+    /// The result contains a `ListedBackup` for each backup of the cluster state. The host must be a control node.
     #[doc(hidden)]
     ListClusterBackups,
 }
 
 impl Task {
-    /// The longest timeout of a command in a replica. The command's output comes only at its end.
+    /// The maximum timeout of a command in a replica. The output is only returned when the command exits.
     pub const EXEC_SECONDS_MAX: u32 = 3_600;
 
-    /// How long a host works on it. A pin may pull and read gigabytes, and the rest are a few calls to the engine.
+    /// Returns how long a host may spend on the task. Pinning may pull and read gigabytes, whereas most other tasks
+    /// only make a few engine calls.
     #[must_use]
     pub fn time_limit(&self) -> Duration {
         match self {
             Self::Describe(_) | Self::FindImage { .. } | Self::ExportProject { .. } => Duration::from_mins(2),
-            // Somebody who has lost data waits for this, and may get on with a copy instead.
+            // A user who has lost data is waiting for this, and may be able to continue with a copy instead.
             Self::ListBackups { .. } | Self::ListClusterBackups => Duration::from_mins(1),
-            // It is one call to the engine, and the list of all hosts waits for it.
+            // This is a single engine call, and it holds up the listing for all hosts.
             Self::ListRunning => Duration::from_secs(5),
             Self::Pin { .. } | Self::Storage(_) => Duration::from_mins(30),
             Self::Exec { timeout_seconds, .. } => Duration::from_secs(u64::from(*timeout_seconds) + 60),
@@ -77,7 +81,7 @@ impl Task {
     }
 }
 
-/// A command's request to a control node for a new job.
+/// A command's request to a control node to start a job.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct JobRequest {
@@ -85,7 +89,7 @@ pub struct JobRequest {
     pub task: Task,
 }
 
-/// A control node's request to a host. With a task it begins the job, unless the host has it already.
+/// A control node's request to a host. If it includes a task, it starts the job unless the host already has that job.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct JobCall {
@@ -93,7 +97,7 @@ pub struct JobCall {
     pub task: Option<Task>,
 }
 
-/// A job that runs or has succeeded. A job that has failed is an error.
+/// A job that is running or has succeeded. A failed job is returned as an error.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Job {
     pub id: String,
@@ -101,26 +105,26 @@ pub struct Job {
     pub result: Value,
 }
 
-/// What a command in a replica has done. Its output is encoded, because a client replaces the control characters in
-/// every string of an answer.
+/// The result of a command in a replica. The output is Base64-encoded, because clients replace control characters in
+/// every string of a response.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ExecResult {
-    /// Nothing if the command was killed at its timeout.
+    /// `None` if the command was killed because it timed out.
     pub exit_code: Option<i32>,
     pub stdout_base64: String,
     pub stderr_base64: String,
-    /// Whether the command wrote more than was kept.
+    /// Whether the output was truncated.
     pub is_cut: bool,
 }
 
-/// A request for a command whose input and output flow while it runs.
+/// A request to run a command with streaming input and output.
 #[doc(hidden)]
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct CommandStart {
     pub node: String,
     pub workload: Name,
-    /// Whether it gets a container or a process of its own, beside the replica.
+    /// Whether the command runs in its own container or process, separately from the replica.
     pub is_one_off: bool,
     pub service: Option<String>,
     pub command: Vec<String>,
@@ -129,7 +133,7 @@ pub struct CommandStart {
 }
 
 impl CommandStart {
-    /// What the request's connection is upgraded to.
+    /// The protocol to which the request's connection is upgraded.
     pub const PROTOCOL: &str = "postroad-command";
 }
 

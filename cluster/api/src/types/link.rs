@@ -1,4 +1,4 @@
-//! The JSON of links.
+//! JSON types for links.
 
 use std::collections::BTreeMap;
 
@@ -11,60 +11,61 @@ use serde::{Deserialize, Serialize};
 pub struct Consumer {
     /// The node's name.
     pub node: String,
-    /// Where it listens.
+    /// The address on which the node listens.
     pub listen: String,
 }
 
-/// The end of a link.
+/// The target of a link.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Target {
     /// The node's name.
     pub node: String,
-    /// `host:port` as that node resolves it; nothing on a node that does not need it.
+    /// The `host:port` of the target, which that node resolves. `None` on nodes that do not need it.
     pub address: Option<String>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Link {
-    /// Its number.
+    /// The link ID.
     pub id: LinkId,
     pub name: String,
     /// The generation of its route.
     pub generation: u64,
-    /// Who listens; on a node that is no control node, this one.
+    /// The consumers. A node that is not a control node lists only itself.
     pub from: Vec<Consumer>,
     /// Its target.
     pub to: Target,
     /// How many relays receive its new connections.
     pub spread: u8,
-    /// When it was made; known on control nodes.
+    /// When the link was created. Only known on control nodes.
     pub made: Option<WallTime>,
-    /// Whether an overloaded relay refuses it last; known on control nodes.
+    /// Whether an overloaded relay rejects this link's connections last. Only known on control nodes.
     #[serde(default)]
     pub reserved: Option<bool>,
 }
 
-/// What `link add` asks for.
+/// The request for `link add`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct LinkAdd {
     pub name: String,
     /// The address on which each node listens, by the node's name.
     pub from: BTreeMap<String, String>,
-    /// The node at the end.
+    /// The target node.
     pub to: String,
-    /// `host:port` of the target, as that node resolves it.
+    /// The `host:port` of the target, which that node resolves.
     pub address: String,
-    /// How many relays receive its new connections; 2 by default.
+    /// How many relays receive its new connections. The default is 2.
     #[serde(default)]
     pub spread: Option<u8>,
 }
 
-/// What `link set` asks for. What stays is not sent, so that an older node takes a change of the spread.
+/// The request for `link set`. Unchanged fields are omitted, so that an older node still accepts a change of the
+/// spread.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct LinkSet {
-    /// Nodes that begin to listen or listen elsewhere, each with its address.
+    /// Nodes that start listening or change their listen address, each with its address.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub from: BTreeMap<String, String>,
     /// Nodes that lose their access.
@@ -73,52 +74,52 @@ pub struct LinkSet {
     /// The node that connects to the target.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub to: Option<String>,
-    /// `host:port` of the target, as that node resolves it.
+    /// The `host:port` of the target, which that node resolves.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub address: Option<String>,
     /// How many relays receive its new connections.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub spread: Option<u8>,
-    /// Whether an overloaded relay refuses it last.
+    /// Whether an overloaded relay rejects this link's connections last.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub reserved: Option<bool>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LinkSetResult {
-    /// The link as it is now.
+    /// The link after the change.
     pub link: Link,
-    /// The spread before.
+    /// The spread before the change.
     pub before: u8,
-    /// The whole link before; release 0.1.0 does not say.
+    /// The complete link before the change. Release 0.1.0 does not report it.
     #[serde(default)]
     pub previous: Option<Link>,
 }
 
-/// What `link retarget` asks for.
+/// The request for `link retarget`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct LinkRetarget {
-    /// `host:port` of the new target, as the link's target node resolves it.
+    /// The `host:port` of the new target, which the link's target node resolves.
     pub address: String,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LinkRetargetResult {
-    /// The link as it is now.
+    /// The link after the change.
     pub link: Link,
-    /// The target before.
+    /// The previous target.
     pub before: String,
     pub changed: bool,
 }
 
-/// What `link test` asks for.
+/// The request for `link test`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct LinkTest {
     /// `latency`, `throughput` or `relay-loss`.
     pub kind: String,
-    /// How long it is measured: 1 to 30.
+    /// The duration of the measurement, from 1 to 30 seconds.
     pub seconds: u32,
 }
 

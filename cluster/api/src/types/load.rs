@@ -1,14 +1,14 @@
-//! The JSON of the load test of a relay.
+//! JSON types for relay load tests.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-/// What a load test of one relay asks for.
+/// The request for a load test of one relay.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct LoadRequest {
-    /// The nodes that send at the same time.
+    /// The nodes that send concurrently.
     pub from: BTreeSet<String>,
 }
 
@@ -16,6 +16,6 @@ pub struct LoadRequest {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MeasuredLoad {
     pub bits_per_second: BTreeMap<String, u64>,
-    /// Why a node has measured nothing.
+    /// The error for each node that produced no measurement.
     pub failures: BTreeMap<String, String>,
 }

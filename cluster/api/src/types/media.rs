@@ -1,4 +1,4 @@
-//! The JSON of the media table's versions.
+//! JSON types for the versions of the media table.
 
 use postroad_cluster::{
     id::Version,
@@ -10,11 +10,11 @@ use serde::{Deserialize, Serialize};
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MediaVersion {
     pub version: Version,
-    /// Why there is this version.
+    /// Why this version was published.
     pub reason: String,
-    /// What the operator has decided.
+    /// The table as configured by the operator.
     pub table: Table,
-    /// What the agent has found.
+    /// The agent's observations.
     pub findings: Findings,
 }
 
@@ -25,34 +25,34 @@ impl From<(&Published, &Table)> for MediaVersion {
     }
 }
 
-/// A table that is to be published.
+/// The table to publish.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum MediaContent {
-    /// This one.
+    /// The given table.
     Table(Box<Table>),
-    /// That of an earlier version.
+    /// The table of an earlier version.
     Version(Version),
 }
 
-/// The request for a new version.
+/// The request to publish a new version.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct MediaPublish {
-    /// Its table.
+    /// The table of the new version.
     pub content: MediaContent,
-    /// Why, for the history and the audit.
+    /// The reason, which is recorded in the history and the audit log.
     pub reason: String,
-    /// Whether to tell only what would come of it.
+    /// Whether to only report the result without publishing.
     #[serde(default)]
     pub dry_run: bool,
 }
 
-/// What has come of it.
+/// The response to [`MediaPublish`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MediaChange {
-    /// The version before, if there was one.
+    /// The previous version, if there was one.
     pub before: Option<MediaVersion>,
-    /// The new version; nothing if the table is the same. After a dry run its number means nothing.
+    /// The new version, or `None` if the table is unchanged. After a dry run, its version number is meaningless.
     pub after: Option<MediaVersion>,
 }

@@ -1,4 +1,4 @@
-//! The JSON of nodes, and of changes to the whole cluster.
+//! JSON types for nodes and for cluster-wide changes.
 
 use postroad_cluster::{
     command::IssuerRecord,
@@ -10,27 +10,27 @@ use serde::{Deserialize, Serialize};
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Node {
-    /// Its number.
+    /// The node ID.
     pub id: NodeId,
     pub name: String,
     pub roles: Vec<Role>,
-    /// Where others reach it.
+    /// The address at which other nodes reach it.
     pub advertised: Option<String>,
     pub domain: FailureDomain,
     pub joined: WallTime,
-    /// Whether it has reported lately; nothing where the leader was not reached, which knows it.
+    /// Whether it has reported recently. Only the leader knows this, so it is `None` if the leader was unreachable.
     #[serde(default)]
     pub alive: Option<bool>,
-    /// How long ago it reported last, in milliseconds; nothing if it did not since the present leader leads.
+    /// The time since its last report, in milliseconds. `None` if it has not reported to the current leader.
     #[serde(default)]
     pub heard_ms: Option<u64>,
     /// Whether it is drained of workloads.
     #[serde(default)]
     pub drained: bool,
-    /// The release that it runs, or ran last; nothing where no control node has heard it.
+    /// The release that it runs or last ran. `None` if it has not reported to any control node.
     #[serde(default)]
     pub release: Option<String>,
-    /// The highest format level that this release reads.
+    /// The highest format level that its release supports.
     #[serde(default)]
     pub level: Option<Level>,
     /// Links that it consumes.
@@ -39,11 +39,11 @@ pub struct Node {
     pub serves: Vec<String>,
 }
 
-/// What `control promote` asks for.
+/// The request for `control promote`.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Promote {
-    /// The node to promote; the one that is asked.
+    /// The node to promote, which is also the node that receives the request.
     pub name: String,
     /// The authority's certificate for the node's keys, once they are known.
     pub certificate: Option<IssuerRecord>,
@@ -65,7 +65,7 @@ pub struct LevelRaised {
     pub level: Level,
 }
 
-/// The result of resetting a time that had run ahead.
+/// The result of resetting a time that had run ahead of the real time.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TimeReset {
     /// How far it was ahead, in milliseconds.
@@ -81,7 +81,7 @@ pub struct SteppedDown {
     pub leader: Option<String>,
 }
 
-/// What `node reload` asks for.
+/// The request for `node reload`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct ReloadRequest {
@@ -89,13 +89,13 @@ pub struct ReloadRequest {
     pub force: bool,
 }
 
-/// Takes the change of a node's role a step further. It is repeated until nothing is waited for.
+/// Advances a node's role change by one step. The request is repeated until there is nothing left to wait for.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 #[non_exhaustive]
 pub struct RoleChange {
     pub role: Role,
-    /// The address at which other nodes reach it, unless it keeps the one that it has.
+    /// The address at which other nodes reach the node. `None` keeps the current address.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub advertise: Option<String>,
     /// The authority's certificate for the keys of a new control node.

@@ -1,4 +1,4 @@
-//! The JSON that describes a container or a Compose project before it is adopted.
+//! JSON types that describe a container or a Compose project before it is adopted.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -9,40 +9,41 @@ use serde::{Deserialize, Serialize};
 
 use super::storage::Mounted;
 
-/// What to look for on an engine. Only a whole name or a container's id matches.
+/// What to look for on an engine. Only a complete name or a container ID matches.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum OriginalQuery {
-    /// The project of this name, or else the container.
+    /// The project with this name or, if there is none, the container with this name.
     Any(String),
     Container(String),
     Project(String),
 }
 
-/// A container or a project, as it runs or as its files define it.
+/// A container or a project, either as it is running or as its files define it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Description {
     pub name: String,
     pub is_project: bool,
-    /// What its replicas are made from. It is there only if there is no obstacle, apart from one about mounts
-    /// that is meant for older commands.
+    /// The definition from which replicas are created. It is only present if there are no obstacles, other than the one
+    /// about mounts that is intended for older commands.
     pub definition: Option<Definition>,
-    /// The image of each service. A single container has one, under the empty name.
+    /// The image of each service. A single container has one entry with an empty name.
     pub images: BTreeMap<String, UsedImage>,
-    /// The containers that run; none for a project that was read from files.
+    /// The running containers. Empty for a project that was read from files.
     pub containers: Vec<RunningOriginal>,
     /// The services that use the host's network.
     pub on_host_network: BTreeSet<String>,
     #[serde(default)]
     pub mounted: Mounted,
-    /// Whether a service's image is pulled each time (`true`) or never. Any other is pulled if no host has it.
+    /// Whether a service's image is pulled always (`true`) or never (`false`). For unlisted services, the image is
+    /// pulled if no host has it.
     #[serde(default)]
     pub pulls: BTreeMap<String, bool>,
-    /// How long its containers may take to stop, one after the other where they depend on each other.
+    /// How long the containers may take to stop, given that containers that depend on each other stop sequentially.
     pub stop_timeout_seconds: Option<u32>,
-    /// What keeps it from becoming a workload (AV-4).
+    /// The problems that prevent it from becoming a workload (AV-4).
     pub obstacles: Vec<Obstacle>,
-    /// What will be different in its replicas.
+    /// The ways in which its replicas will differ from it.
     pub warnings: Vec<Obstacle>,
 }
 
@@ -50,22 +51,22 @@ pub struct Description {
 pub struct UsedImage {
     /// The name as the operator wrote it.
     pub reference: String,
-    /// This engine's id of the image that runs. The name may have moved to another image since.
+    /// This engine's ID for the running image. The name may since have been moved to another image.
     pub id: Option<String>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RunningOriginal {
-    /// The full id.
+    /// The full container ID.
     pub id: String,
     pub name: String,
-    /// Empty outside a project.
+    /// Empty if the container is not part of a project.
     pub service: String,
-    /// As `docker update --restart` names it.
+    /// The policy in the format of `docker update --restart`.
     pub restart_policy: String,
 }
 
-/// A definition in the clear. It holds passwords, and only the real engine can read it.
+/// An unencrypted definition. It contains passwords, and only the real engine implementation can parse it.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Definition(pub Vec<u8>);
 
@@ -75,7 +76,7 @@ impl fmt::Debug for Definition {
     }
 }
 
-/// Something that keeps a container or a project from becoming a workload, or that its operator should know.
+/// A problem that prevents a container or a project from becoming a workload, or a warning for the operator.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Obstacle {
     pub code: String,

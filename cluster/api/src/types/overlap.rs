@@ -1,5 +1,6 @@
-//! Which services of a project are replaced without a gap, because their new containers start beside the old ones
-//! (AV-15). Hosts act by these rules, and commands say by them what an update will do.
+//! Determines which services of a project are replaced with zero downtime, by starting their new containers alongside
+//! the old ones (AV-15). Such a service *overlaps*, and any other service has a *gap*. Hosts follow these rules, and
+//! commands use them to predict what an update will do.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -15,24 +16,24 @@ use serde_json::Value;
 
 use super::workload::WorkloadSpec;
 
-/// The value of Compose's `deploy.update_config.order` that asks for an overlap.
+/// The value of Compose's `deploy.update_config.order` that requests an overlap.
 pub const START_FIRST: &str = "start-first";
 
 /// The keys whose value can be `service:NAME`.
 pub const NAMESPACES: [&str; 4] = ["network_mode", "ipc", "pid", "uts"];
 
-/// What a definition says of a service, as far as that decides on a gap. It has no value of the definition.
+/// The properties of a service that determine whether it has a gap. They include no values from the definition.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct ServiceTraits {
     pub starts_first: bool,
     pub is_one_off: bool,
     pub has_ports: bool,
-    /// Whether it has a fixed IP address, or that of its host.
+    /// Whether the service has a static IP address or uses its host's address.
     pub has_fixed_address: bool,
-    /// Whether it uses a namespace of another service, or another one uses its own.
+    /// Whether the service uses another service's namespace, or another service uses its namespace.
     pub shares_namespace: bool,
-    /// The services with whose containers its own are replaced.
+    /// The services whose replacement also causes this service's containers to be replaced.
     pub follows: BTreeSet<String>,
 }
 
@@ -43,12 +44,12 @@ pub enum Gap {
     PublishedPort,
     FixedAddress,
     SharedNamespace,
-    /// It may write to the mount at this path, and has no key of its own.
+    /// The service can write to the mount at this path and does not set `start-first` itself.
     WritableMount(String),
     NotAsked,
 }
 
-/// It continues a sentence such as `db has a gap, because`.
+/// The text completes a sentence such as `db has a gap, because`.
 impl fmt::Display for Gap {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
@@ -65,12 +66,12 @@ fn members(value: &Value) -> impl Iterator<Item = (&String, &Value)> {
     value.as_object().into_iter().flatten()
 }
 
-/// The services whose namespaces a service uses.
+/// Returns the services whose namespaces `service` uses.
 fn namespace_owners(service: &Value) -> impl Iterator<Item = &str> {
     NAMESPACES.into_iter().filter_map(move |key| service[key].as_str()?.strip_prefix("service:"))
 }
 
-/// The traits of the `services` of a definition, which are in Compose's canonical form.
+/// Reads the traits from the `services` of a definition, which must be in Compose's canonical form.
 pub fn read_traits(services: &Value) -> BTreeMap<String, ServiceTraits> {
     let mut all = BTreeMap::new();
     for (name, service) in members(services) {
@@ -99,8 +100,8 @@ pub fn read_traits(services: &Value) -> BTreeMap<String, ServiceTraits> {
 }
 
 impl ServiceTraits {
-    /// Why the service of this name has a gap; nothing if it overlaps. `has_original` says that it runs on the host of
-    /// an adopted project, and `is_available` that the workload's mode asks for an overlap.
+    /// Returns why the service `name` has a gap, or `None` if it overlaps. `has_original` means that it runs on the
+    /// host of an adopted project, and `is_available` means that the workload's mode requests an overlap.
     pub fn gap(&self, name: &str, containers: &ContainerSpec, has_original: bool, is_available: bool) -> Option<Gap> {
         if self.has_ports && (has_original || containers.host_uses.contains(&HostUse::Ports)) {
             return Some(Gap::PublishedPort);
@@ -123,7 +124,7 @@ impl ServiceTraits {
     }
 }
 
-/// Each service that keeps running, with the reason for its gap, or with nothing if it overlaps.
+/// Returns each long-running service with the reason for its gap, or with `None` if it overlaps.
 pub fn find_gaps(
     services: &BTreeMap<String, ServiceTraits>,
     spec: &WorkloadSpec,

@@ -1,24 +1,24 @@
-//! The JSON of backups, restores and re-enrolment. What holds a secret has no `Debug`.
+//! JSON types for backups, restores and re-enrolment. Types that contain a secret do not implement `Debug`.
 
 use postroad_cluster::{command::evidence::Finding, id::Name};
 use postroad_core::time::WallTime;
 use serde::{Deserialize, Serialize};
 
-/// What a backup's file holds, once it is decrypted.
+/// The decrypted content of a backup file.
 #[derive(Clone, Serialize, Deserialize)]
 pub struct BackupDocument {
     pub cluster: Name,
-    /// The control node on which it was taken.
+    /// The control node on which the backup was taken.
     pub node: Name,
     /// That node's release.
     pub release: String,
-    /// The cluster's time in it, in milliseconds since 1970.
+    /// The cluster time in the backup, in milliseconds since the Unix epoch.
     pub time: WallTime,
     /// The cluster's state and the keys of its secrets, in base64.
     pub content: String,
 }
 
-/// What nodes have shown of the time between the backup and the restore.
+/// What nodes have reported about the period between the backup and the restore.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RestoreReport {
     pub at: WallTime,
@@ -27,17 +27,18 @@ pub struct RestoreReport {
     /// Whether there were more findings than the cluster keeps.
     pub is_incomplete: bool,
     pub is_accepted: bool,
-    /// The nodes that have shown a snapshot that is newer than the backup.
+    /// The nodes that have presented a snapshot that is newer than the backup.
     pub compared: Vec<String>,
-    /// The other nodes from before the restore: they have not connected yet, or had nothing newer.
+    /// The other nodes from before the restore. They either have not connected yet or had no newer snapshot.
     pub not_compared: Vec<String>,
-    /// Those of them that have not connected, so that it is unknown what they would show.
+    /// The subset of `not_compared` that has not connected, so their snapshots are unknown.
     #[serde(default)]
     pub not_connected: Vec<String>,
-    /// The nodes that are members by a key from before the restore. They get no new secrets until the report is accepted.
+    /// The nodes whose membership relies on a key from before the restore. They receive no new secrets until the report
+    /// is accepted.
     #[serde(default)]
     pub returning: Vec<String>,
-    /// Lost control nodes whose records wait for a host.
+    /// Lost control nodes whose records are waiting for a replacement host.
     pub to_reenroll: Vec<String>,
 }
 
@@ -47,7 +48,7 @@ pub struct ConnectControl {
     pub address: String,
 }
 
-/// The nodes whose hosts an operator declares off.
+/// The nodes whose hosts an operator declares to be powered off.
 #[doc(hidden)]
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -59,13 +60,13 @@ pub struct NodesOff {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct ReEnrollToken {
-    /// Whether a node that works may be re-enrolled.
+    /// Whether a working node may be re-enrolled.
     pub force: bool,
     /// The host from which the command is accepted, or `any`.
     pub from: Option<String>,
 }
 
-/// That command, as it is passed to a node that runs.
+/// The re-enrolment command in the form in which it is passed to a running node.
 #[derive(Clone, Serialize, Deserialize)]
 pub struct ReEnroll {
     pub seeds: Vec<String>,

@@ -1,4 +1,4 @@
-//! The JSON of requests about relays.
+//! JSON types for requests about relays.
 
 use postroad_cluster::id::{Name, NodeId};
 use postroad_core::time::WallTime;
@@ -9,63 +9,63 @@ use crate::status::relays::{CircuitLoad, Relay, Session, SharedDomain};
 /// The result of draining or resuming a relay.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RelayDrainResult {
-    /// The relay.
+    /// The relay's node ID.
     pub id: NodeId,
     pub name: String,
     /// Whether this changed anything.
     pub changed: bool,
-    /// Whether it is connected to the control nodes; nothing if the leader did not answer.
+    /// Whether the relay is connected to the control nodes. `None` if the leader did not respond.
     pub connected: Option<bool>,
 }
 
-/// What `relay rebalance` asks for.
+/// The request for `relay rebalance`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Rebalance {
-    /// Whether only the plan is wanted.
+    /// Whether to only return the plan.
     pub dry_run: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RebalanceResult {
-    /// Whether only the plan was wanted.
+    /// Whether this was a dry run.
     pub dry_run: bool,
     /// The moves, in order.
     pub moves: Vec<CircuitMove>,
-    /// The nodes that try their failed automatic moves again.
+    /// The nodes that are retrying their failed automatic moves.
     #[serde(default)]
     pub retried: Vec<String>,
 }
 
-/// A circuit that was moved, or would be.
+/// A circuit that was moved, or that would be moved in a dry run.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CircuitMove {
     /// The node that chooses its relay.
     pub node: String,
     /// The node at the other end.
     pub peer: String,
-    /// Its number, as text since it takes all 64 bits.
+    /// The circuit number. It is a string because it uses all 64 bits.
     pub circuit: String,
-    /// The relay that it leaves.
+    /// The old relay.
     pub from: String,
-    /// The relay that it goes to.
+    /// The new relay.
     pub to: String,
-    /// Flows on it.
+    /// The number of flows on the circuit.
     pub flows: u64,
     /// The reason for the move.
     pub why: String,
     pub done: bool,
 }
 
-/// What `relay show` shows.
+/// The response for `relay show`.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct RelayDetails {
     pub relay: Relay,
     /// The failure domains that it shares with other relays.
     pub shares: Vec<SharedDomain>,
-    /// The session to it of the node that was asked.
+    /// The responding node's session with the relay.
     pub session: Option<Session>,
-    /// The circuits on it.
+    /// The circuits that the relay carries.
     pub carries: Vec<CircuitLoad>,
 }
 

@@ -1,4 +1,4 @@
-//! The JSON of the servers that are checked, and of their routes.
+//! JSON types for health-checked servers and their routes.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,18 +10,18 @@ use postroad_cluster::{
 use postroad_core::time::WallTime;
 use serde::{Deserialize, Serialize};
 
-/// A server as its operator described it.
+/// A server as configured by the operator.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct ServerSpec {
-    /// `host:port` as clients dial it.
+    /// The `host:port` that clients connect to.
     pub address: Option<String>,
-    /// How clients begin, and what they expect.
+    /// How clients start a connection, and what response they expect.
     #[serde(rename = "knock")]
     pub probe: ProbeSpec,
-    /// The node that runs there, if one does.
+    /// The node that runs on the server, if there is one.
     pub node: Option<String>,
-    /// `host:port` at which that node checks its own service.
+    /// The `host:port` at which that node checks its own service.
     pub local: Option<String>,
     /// The failure domain and zone of a server without a node.
     pub domain: FailureDomain,
@@ -31,7 +31,7 @@ pub struct ServerSpec {
     pub checker: bool,
 }
 
-/// A server, and since when it is so.
+/// A server with its specification, creation time and version.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Server {
     pub name: String,
@@ -42,7 +42,7 @@ pub struct Server {
     pub changed: u64,
 }
 
-/// What `health server add` asks for.
+/// The request for `health server add`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct ServerAdd {
@@ -50,22 +50,22 @@ pub struct ServerAdd {
     pub spec: ServerSpec,
 }
 
-/// What `health server set` asks for.
+/// The request for `health server set`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct ServerSet {
-    /// What it becomes, as a whole.
+    /// The complete new specification.
     pub spec: ServerSpec,
-    /// The version that was changed: if there is a newer one, nothing is done.
+    /// The version on which the change is based. If a newer version exists, nothing is changed.
     pub changed: u64,
 }
 
-/// The servers that clients get on a route, the preferred ones first.
+/// The servers that are given to the clients of a route, in order of preference.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ServedRoute {
-    /// Its name.
+    /// The route's name.
     pub route: String,
-    /// The servers; never none.
+    /// The servers. This list is never empty.
     pub servers: Vec<RouteServer>,
 }
 
@@ -78,6 +78,6 @@ pub struct ServerList {
 /// Every route that has a server.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RouteList {
-    /// The servers of each route, the preferred ones first.
+    /// The servers of each route, in order of preference.
     pub routes: BTreeMap<String, Vec<RouteServer>>,
 }

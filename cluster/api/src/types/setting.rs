@@ -1,8 +1,8 @@
-//! The JSON of the settings of the whole cluster.
+//! JSON types for cluster-wide settings.
 
 use serde::{Deserialize, Serialize};
 
-/// A setting of the whole cluster.
+/// A cluster-wide setting.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Setting {
     pub name: String,
@@ -10,15 +10,15 @@ pub struct Setting {
     pub default: u64,
     pub min: u64,
     pub max: u64,
-    /// What it means, and why within these bounds.
+    /// What the setting means, and the reason for its bounds.
     pub description: String,
 }
 
-/// What `setting set` asks for.
+/// The request for `setting set`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct SettingSet {
-    /// The value as it was written.
+    /// The value as the user entered it.
     pub value: String,
 }
 
@@ -28,7 +28,7 @@ pub struct SettingList {
     pub settings: Vec<Setting>,
 }
 
-/// The answer to [`SettingSet`].
+/// The response to [`SettingSet`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SettingChange {
     pub name: String,

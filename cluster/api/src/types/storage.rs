@@ -1,4 +1,5 @@
-//! The JSON of mounts before they are recorded, and of what a host does for them before a workload changes.
+//! JSON types for mounts that have not been recorded yet, and for the tasks with which a host prepares them before a
+//! workload changes.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -16,14 +17,14 @@ use postroad_cluster::{
 use serde::{Deserialize, Serialize, Serializer};
 use serde_json::{Value, json};
 
-/// What a container or a project mounts. The volumes that its images declare may be missing.
+/// The mounts of a container or a project. Volumes that are declared by its images may be missing from the list.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Mounted {
     pub mounts: Vec<WantedMount>,
-    /// The services and paths that have a tmpfs, which takes the place of an image's volume.
+    /// The services and paths that have a tmpfs, which overrides an image's volume at that path.
     pub covered: BTreeSet<(String, String)>,
-    /// From `volumes_from`: the service that takes, the one that gives, and whether it may only read.
+    /// The `volumes_from` entries, as the receiving service, the providing service, and a read-only flag.
     pub inherited: Vec<(String, String, bool)>,
     /// The services that have several containers.
     pub scaled: BTreeSet<String>,
@@ -31,115 +32,117 @@ pub struct Mounted {
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct WantedMount {
-    /// Its source is the one that Compose would use on the host that has read the files.
+    /// The mount's source is the one that Compose would use on the host that read the files.
     pub mount: Mount,
     pub state: SourceState,
-    /// The engine's settings with which a missing source is made. Without any, it has to exist.
+    /// The engine settings for creating the source if it is missing. Without them, the source must already exist.
     pub creation: Option<Value>,
 }
 
-/// How sure the source of a mount is.
+/// How firmly the source of a mount is determined.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum SourceState {
-    /// It depends on the directory of the files, so the workload's own source counts.
+    /// The source depends on the directory of the Compose files, so the workload's own source takes precedence.
     #[default]
     Open,
-    /// The files name it outright.
+    /// The files specify the source explicitly.
     Fixed,
-    /// A container has it now.
+    /// A container currently mounts the source.
     Present,
 }
 
-/// What a host does with its volumes, files and images for a command. Only `Refill` deletes or overwrites anything.
+/// An operation on volumes, files or images that a host performs for a command. Only `Refill` deletes or overwrites
+/// anything.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case", deny_unknown_fields)]
 pub enum StorageTask {
-    /// Moves a name to the image that its registry has now.
+    /// Updates a name to refer to the registry's current image.
     Pull { reference: String },
-    /// The result has the paths of the `VOLUME`s of each service whose image the host has.
+    /// The result contains the `VOLUME` paths of each service whose image is on the host.
     ImageVolumes { images: BTreeMap<String, PinnedImage> },
     /// The result is the directory in which the host keeps a workload's relative bind mounts.
     Directory { workload: Name },
-    /// The result says whether the volume was there. With settings, a missing one is made.
+    /// The result is whether the volume existed. If `creation` is set, a missing volume is created.
     Volume { name: String, creation: Option<Value> },
-    /// The result says whether the path was there. The engine looks for it, with a container of one of the images.
+    /// The result is whether the path existed. The engine checks this with a container from one of the images.
     Path { path: String, is_made: bool, workload: Name, images: Vec<PinnedImage> },
-    /// The result says whether a path below the workload's directory is there.
+    /// The result is whether a path under the workload's directory exists.
     Find { workload: Name, path: String },
-    /// Takes a part of the archive that the next `Place` unpacks.
+    /// Uploads a part of the archive that the next `Place` unpacks.
     Upload { workload: Name, offset: u64, base64: String },
-    /// Makes a path below the workload's directory, from the archive or else as an empty directory.
+    /// Creates a path under the workload's directory, either from the archive or as an empty directory.
     Place { workload: Name, path: String, is_filled: bool },
-    /// The result lists those files below a path that are missing or have another SHA-256. It is null if the node
-    /// cannot see the path.
+    /// The result lists the files under a path that are missing or have a different SHA-256. It is null if the path is
+    /// not visible to the node.
     Compare { path: String, digests: BTreeMap<String, String> },
-    /// The result is the archive of a path for a definition, in Base64.
+    /// The result is a Base64-encoded archive of a path, for use in a definition.
     Read { path: String },
-    /// The result lists a [`Writer`] for each container that has a writable mount at this path inside it.
+    /// The result lists a [`Writer`] for each container that has a writable mount at this container path.
     Writers { target: String },
-    /// The result is a [`Measured`]. It takes some seconds, and only volumes need an engine.
+    /// The result is a [`Measured`]. This takes a few seconds, and only needs an engine for volumes.
     Measure(Measure),
     /// The result is a `Filling`, or null if the path is missing or outside the workload's directory.
     #[doc(hidden)]
     Filling { workload: Name, path: String },
-    /// Gives a path below the workload's directory the files of a compressed archive. Unless it is forced, it refuses a
-    /// path whose files are not as the last `Place` or `Refill` has left them.
+    /// Replaces the files at a path under the workload's directory with those of a compressed archive. Unless it is
+    /// forced, it fails if the files have changed since the last `Place` or `Refill`.
     #[doc(hidden)]
     Refill { workload: Name, path: String, base64: String, is_forced: bool },
-    /// The result has each address that the workload could not publish, with the reason. The flag is true for UDP.
+    /// The result lists each address that the workload could not publish, with the reason. The flag is `true` for UDP.
     #[doc(hidden)]
     BusyPorts { workload: Name, ports: Vec<(SocketAddr, bool)> },
-    /// The result says whether the engine confines containers by SELinux.
+    /// The result is whether the engine confines containers with SELinux.
     #[doc(hidden)]
     HasSelinux,
 }
 
-/// The fingerprints of a host's copy of a relative bind mount. A copy with many or large files has none.
+/// The fingerprints of a host's copy of a relative bind mount. A copy with many or large files has no fingerprints.
 #[doc(hidden)]
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Filling {
     pub is_directory: bool,
-    /// That of the files which are there.
+    /// The fingerprint of the current files.
     pub present: Option<String>,
-    /// That of the files which a command has put there last. Release 0.3.0 has recorded none.
+    /// The fingerprint of the files that a command last placed there. Release 0.3.0 did not record it.
     pub placed: Option<String>,
-    /// The same, if that command was an update.
+    /// The same as `placed`, if that command was an update.
     pub updated: Option<String>,
 }
 
 impl Filling {
-    /// Whether nobody on the host has changed, added or deleted a file.
+    /// Returns whether no file has been changed, added or deleted on the host.
     #[must_use]
     pub fn is_untouched(&self) -> bool {
         self.placed.is_some() && self.placed == self.present
     }
 }
 
-/// The data of a workload, or of containers that are to become one.
+/// A request to measure the data of a workload, or of containers that are about to become a workload.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Measure {
     pub workload: Name,
     pub roots: Vec<DataRoot>,
-    /// The full ids of the containers that are not adopted yet, and so are no strangers to the data.
+    /// The full IDs of the containers that are about to be adopted. They do not count as foreign users of the data.
     pub original: Vec<String>,
 }
 
-/// What a copy would take. The figures leave out what is missing or refused.
+/// The estimated cost of a copy. Missing and rejected roots are not included.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Measured {
-    /// In the order of the question.
+    /// In the same order as in the request.
     pub roots: Vec<MeasuredRoot>,
     /// The size of the files that are being written.
     pub busy_bytes: u64,
     pub pause_ms: u64,
-    /// Why no copy could be made although each root was accepted, such as a device in one. There are no figures then.
+    /// Why no copy could be made even though every root was accepted, for example because a root contains a device. In
+    /// that case, there are no measurements.
     pub refusal: Option<String>,
-    /// Some of the symbolic links that lead out of their roots. The host does not know the program, so the caller judges
-    /// whether they also leave the data.
+    /// Some of the symbolic links that point outside their roots. The host does not know the program, so the caller
+    /// decides whether they also point outside the data.
     #[doc(hidden)]
     pub outward_links: Vec<StrayLink>,
 }
@@ -150,7 +153,7 @@ pub struct MeasuredRoot {
     pub is_there: bool,
     pub files: u64,
     pub bytes: u64,
-    /// Why it cannot be copied, and what to do.
+    /// Why the root cannot be copied, and what to do about it.
     pub refusal: Option<String>,
 }
 
@@ -159,16 +162,16 @@ pub struct MeasuredRoot {
 #[serde(default)]
 pub struct Writer {
     pub container: String,
-    /// Its Compose project; empty outside one.
+    /// The container's Compose project. Empty if it is not part of a project.
     pub project: String,
-    /// The name of the volume, or the path of the host.
+    /// The volume name or host path.
     pub source: String,
-    /// Whether it runs, or the engine will start it by itself.
+    /// Whether the container is running or the engine will start it automatically.
     pub is_live: bool,
 }
 
-/// Leaves out what containers without mounts do not need. An older command refuses to change a workload that has fields
-/// which it would drop.
+/// Omits the fields that containers without mounts do not need, because an older command refuses to change a workload
+/// that has fields that it would drop.
 #[allow(clippy::ref_option, reason = "serde passes the field")]
 pub(super) fn sparse<S: Serializer>(containers: &Option<ContainerSpec>, serializer: S) -> Result<S::Ok, S::Error> {
     let mut value = json!(containers);

@@ -1,62 +1,62 @@
-//! The JSON of the tokens with which nodes join.
+//! JSON types for join tokens.
 
 use postroad_cluster::id::{Name, Role};
 use postroad_core::time::WallTime;
 use serde::{Deserialize, Serialize};
 
-/// What `token create` and `relay add` ask for.
+/// The request for `token create` and `relay add`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct TokenCreate {
-    /// The role of the joiner.
+    /// The role of the joining node.
     pub role: Role,
-    /// How long the token waits for its joiner, in seconds.
+    /// How long the token is valid, in seconds.
     pub valid_seconds: u64,
-    /// The only name under which somebody may join with it, if it is fixed.
+    /// If set, the token can only be used to join under this name.
     pub name: Option<Name>,
-    /// The address at which others reach the joiner, if it is fixed.
+    /// The advertised address of the joining node, if the token fixes it.
     pub advertise: Option<String>,
     /// Whether the printed command also runs the node.
     pub run: bool,
 }
 
-/// A new token with the command that uses it. It contains the secret, and is shown once.
+/// A new token and the command that uses it. It contains the secret and is only shown once.
 #[derive(Clone, Serialize, Deserialize)]
 pub struct Token {
     /// The secret itself.
     pub token: String,
-    /// Its id, which is no secret.
+    /// The token ID, which is not secret.
     pub id: String,
-    /// The role of the joiner.
+    /// The role of the joining node.
     pub role: Role,
-    /// When it expires, in milliseconds since 1970.
+    /// When the token expires, in milliseconds since the Unix epoch.
     pub expires: WallTime,
-    /// Control nodes that accept the joiner.
+    /// The addresses of the control nodes that accept the joining node.
     pub seeds: Vec<String>,
     /// The fingerprint of the cluster's authority.
     pub fingerprint: String,
-    /// The command for the joiner's host.
+    /// The command to run on the joining host.
     pub command: String,
 }
 
-/// A token as it is listed.
+/// An entry in the token list.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TokenRow {
     pub id: String,
-    /// The role of the joiner.
+    /// The roles of the joining node.
     pub roles: Vec<Role>,
     pub expires: WallTime,
     /// `open`, `used`, `expired` or `revoked`.
     pub state: String,
-    /// Who used it.
+    /// The node that used the token.
     pub used_by: Option<String>,
     pub used: Option<WallTime>,
-    /// The only name under which somebody may join with it, if it has one and is unused.
+    /// The name to which the token is restricted, if it has one and is still unused.
     #[serde(default)]
     pub name: Option<String>,
 }
 
-/// Every token that the cluster remembers.
+/// All tokens of which the cluster still has a record.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TokenList {
     pub tokens: Vec<TokenRow>,

@@ -1,4 +1,4 @@
-//! The JSON of workloads.
+//! JSON types for workloads.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -29,31 +29,32 @@ use crate::status::{
     workload::{RolloutStatus, WorkloadStatus},
 };
 
-/// A workload as its operator described it. Newer settings are fields of this struct and are left out while unset, so
-/// that an older node refuses them instead of dropping them.
+/// A workload as configured by the operator. Newer settings are top-level fields of this struct and are omitted while
+/// unset, so that an older node rejects them instead of silently dropping them.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct WorkloadSpec {
     /// What a replica runs.
     pub program: Program,
-    /// The names of the nodes that may run it, the preferred one first; without any, all that run workloads.
+    /// The names of the nodes that may run the workload, in order of preference. If it is empty, any node that runs
+    /// workloads may be used.
     #[serde(alias = "nodePriority")]
     pub on: Vec<String>,
-    /// Whether those nodes are ranked by their free capacity, and not by their order.
+    /// Whether those nodes are ranked by free capacity instead of by their order.
     #[serde(skip_serializing_if = "is_default")]
     pub unordered: bool,
     /// How soon another node takes over.
     pub failover: FailoverSpeed,
     /// The port on which a replica accepts connections, if it does.
     pub port: Option<u16>,
-    /// The names of the nodes whose programs connect to it, each with the address at which the node accepts them.
+    /// The names of the consumer nodes, each with the address on which it accepts connections for the workload.
     pub from: BTreeMap<String, String>,
     /// How many replicas it has, and how they are replaced.
     pub policy: Policy,
-    /// The path at which a replica says over HTTP whether it is healthy, if it does.
+    /// The path of the HTTP health check, if there is one.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub health: Option<String>,
-    /// How long a replica has for a planned stop, where that is not the default.
+    /// The timeout for a planned stop of a replica, if it differs from the default.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub stop_timeout_seconds: Option<u32>,
     /// The user, directory and signals of a replica's process.
@@ -66,44 +67,45 @@ pub struct WorkloadSpec {
     pub check: Option<CheckSpec>,
     #[serde(skip_serializing_if = "is_default")]
     pub restart: RestartBackoff,
-    /// How long a replica must stay healthy to prove a revision, where that is not the default.
+    /// How long a replica must stay healthy to prove a revision, if it differs from the default.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub prove_after_seconds: Option<u32>,
-    /// The containers of a replica. Without them it is a process of its host.
+    /// The containers of a replica. If this is `None`, the replica is a process on the host.
     #[serde(skip_serializing_if = "Option::is_none", serialize_with = "super::storage::sparse")]
     pub containers: Option<ContainerSpec>,
-    /// The links and workloads that its containers reach by name, each with its port. A request may leave a port out.
+    /// The links and workloads that the containers reach by name, each with its port. A request may omit the port.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub links: BTreeMap<Name, Option<u16>>,
-    /// A command that runs once with each new revision before any replica gets it.
+    /// A command that runs once for each new revision, before any replica is updated.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub before_rollout: Vec<String>,
-    /// The names that some of those links have inside the containers, in place of their own.
+    /// Alternative names under which some of those links are known inside the containers, instead of their own names.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub aliases: BTreeMap<Name, String>,
     /// How the ingress sends requests to its replicas.
     #[serde(skip_serializing_if = "is_default")]
     pub protocol: ReplicaProtocol,
-    /// Up to which size the ingress collects the body of a request before a replica gets it.
+    /// The maximum size up to which the ingress buffers a request body before forwarding it to a replica.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub request_buffer_bytes: Option<u64>,
-    /// Whether an overloaded relay refuses the connections to its replicas last.
+    /// Whether an overloaded relay rejects connections to this workload's replicas last.
     #[serde(skip_serializing_if = "is_default")]
     pub reserved: bool,
     /// The directories in which a process keeps data, and how data is copied to a standby.
     #[serde(skip_serializing_if = "is_default", serialize_with = "without_earlier_seconds")]
     pub data: DataSpec,
-    /// The ages of the earlier copies that the standby keeps, where those are not the default. It is no part of `data`,
-    /// in which an older node would drop it.
+    /// The ages of the earlier copies that the standby keeps, if they differ from the default. This is not part of
+    /// `data`, because an older node would silently drop it there.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub keep_earlier_seconds: Option<Vec<u32>>,
-    /// Whether connections reach its containers from 127.0.0.1. By default they do only if it was added below format
-    /// level 4.
+    /// Whether connections to the containers come from 127.0.0.1. By default, they only do if the workload was added
+    /// below format level 4.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub loopback: Option<bool>,
 }
 
-/// An older command refuses to change a workload that has a field which it does not know, even an empty one.
+/// Omits `earlier_seconds`, because an older command refuses to change a workload that has an unknown field, even an
+/// empty one.
 fn without_earlier_seconds<S: Serializer>(data: &DataSpec, serializer: S) -> Result<S::Ok, S::Error> {
     let mut value = serde_json::json!(data);
     if let Some(fields) = value.as_object_mut() {
@@ -119,15 +121,15 @@ fn is_default<T: Default + PartialEq>(value: &T) -> bool {
 /// What a replica runs.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Program {
-    /// The path of the program, then its arguments. For a container, it replaces the image's command unless it is
-    /// empty.
+    /// The path of the program, followed by its arguments. For a container, a non-empty value overrides the image's
+    /// command.
     pub command: Vec<String>,
     pub environment: BTreeMap<String, String>,
     pub limits: Limits,
 }
 
 impl WorkloadSpec {
-    /// The part of the specification that a revision holds.
+    /// Returns the part of the specification that is stored in a revision.
     #[must_use]
     pub fn template(&self) -> Template {
         let Self { program, port, health, check, restart, stop_timeout_seconds, process, secrets, containers, .. } =
@@ -138,7 +140,7 @@ impl WorkloadSpec {
         Template { program, port, health, check, restart, stop_timeout_seconds }
     }
 
-    /// The same specification with the content of another revision.
+    /// Returns this specification with the content of another revision.
     #[must_use]
     pub fn with(self, template: Template) -> Self {
         let Template { program, port, health, check, restart, stop_timeout_seconds } = template;
@@ -159,13 +161,13 @@ impl WorkloadSpec {
         }
     }
 
-    /// The kind of its containers; nothing for a process.
+    /// Returns the kind of containers, or `None` for a process.
     #[must_use]
     pub fn kind(&self) -> Option<ContainerKind> {
         self.containers.as_ref().map(|containers| containers.kind)
     }
 
-    /// What a replica runs, in a few words: a command, an image, or the images of a project.
+    /// Briefly describes what a replica runs: a command, an image, or the images of a project.
     #[must_use]
     pub fn summary(&self) -> String {
         let images = self.containers.iter().flat_map(|containers| containers.images.values());
@@ -174,19 +176,19 @@ impl WorkloadSpec {
         words.map(String::as_str).collect::<Vec<_>>().join(" ")
     }
 
-    /// How long a replica must stay healthy to prove a revision.
+    /// Returns how long a replica must stay healthy to prove a revision.
     #[must_use]
     pub fn prove_after(&self) -> Duration {
         Duration::from_secs(self.prove_after_seconds.unwrap_or(PROVE_AFTER_SECONDS).into())
     }
 
-    /// How long a replica has for a planned stop.
+    /// Returns the timeout for a planned stop of a replica.
     #[must_use]
     pub fn stop_timeout(&self) -> Duration {
         Duration::from_secs(self.stop_timeout_seconds.unwrap_or(STOP_TIMEOUT_SECONDS).into())
     }
 
-    /// Whether its only replica stays on one node, whatever happens.
+    /// Returns whether the only replica stays on one node regardless of failures.
     #[must_use]
     pub const fn is_unmoved(&self) -> bool {
         self.policy.available_mode && self.on.len() == 1
@@ -207,19 +209,20 @@ pub struct Workload {
     /// The host names of its `https://` addresses.
     #[serde(default)]
     pub certificates: Vec<CertificateStatus>,
-    /// Its latest rollouts, the oldest first.
+    /// Its latest rollouts, oldest first.
     #[serde(default)]
     pub rollouts: Vec<RolloutStatus>,
-    /// The index of the latest log entry that this answer reflects. A node that has lost its leader may lag behind.
+    /// The index of the latest log entry that this response reflects. A node that has lost its leader may lag behind.
     #[serde(default)]
     pub as_of: u64,
-    /// In the answer to a change, the index of the change's log entry. A rollout that the change began has this id.
+    /// In the response to a change, the index of the change's log entry. If the change started a rollout, this is also
+    /// the rollout's ID.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub entry: Option<u64>,
 }
 
 impl Workload {
-    /// Whether it runs on one node without a lease, in either mode.
+    /// Returns whether the workload runs on one node without a lease, in either mode.
     #[doc(hidden)]
     #[must_use]
     pub fn has_no_failover(&self) -> bool {
@@ -227,15 +230,15 @@ impl Workload {
     }
 }
 
-/// The latest revisions and rollouts of a workload, each list with the oldest first.
+/// The latest revisions and rollouts of a workload. Both lists are sorted oldest first.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct WorkloadHistory {
     pub name: Name,
-    /// The time of the answer.
+    /// When the response was generated.
     pub now: WallTime,
     /// The revision that the specification describes.
     pub current: u32,
-    /// The revision to which `workload rollback` returns if it names none.
+    /// The revision to which `workload rollback` returns by default.
     pub rollback_target: Option<u32>,
     pub revisions: Vec<WorkloadRevision>,
     pub rollouts: Vec<RolloutRecord>,
@@ -246,9 +249,9 @@ pub struct WorkloadHistory {
 pub struct WorkloadRevision {
     pub number: u32,
     pub made: WallTime,
-    /// When a replica had been healthy for long enough.
+    /// When the revision was proven by a replica staying healthy for long enough.
     pub proven: Option<WallTime>,
-    /// The proven revision that this one was to replace.
+    /// The proven revision that this one was meant to replace.
     pub previous: Option<u32>,
     /// The specification after a rollback to this revision.
     pub spec: WorkloadSpec,
@@ -258,9 +261,9 @@ pub struct WorkloadRevision {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RolloutRecord {
     pub rollout: RolloutStatus,
-    /// Output may be secret, so only control nodes and operators' nodes get it.
+    /// The output may contain secrets, so only control nodes and operators' nodes receive it.
     pub output: Option<String>,
-    /// The same output line by line, because a client replaces the line ends in every string of an answer.
+    /// The same output split into lines, because clients replace line breaks in every string of a response.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub output_lines: Vec<String>,
 }
@@ -277,100 +280,101 @@ pub struct WorkloadRollback {
 /// Every workload.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct WorkloadPage {
-    /// The time of the answer.
+    /// When the response was generated.
     pub now: WallTime,
     pub workloads: Vec<WorkloadStatus>,
 }
 
-/// What a workload's replicas have written on one node.
+/// The output of a workload's replicas on one node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct WorkloadOutput {
     pub node: String,
-    /// Where this part ends; what is written later comes after it.
+    /// The position at which this part ends. Later output comes after this position.
     pub position: u64,
     pub lines: Vec<String>,
-    /// When each line was written, by its host's clock. What an earlier release has recorded has no time.
+    /// When each line was written, by the host's clock. Lines recorded by an earlier release have no timestamp.
     #[serde(default)]
     pub times: Vec<Option<postroad_core::time::WallTime>>,
-    /// What to pass as `before=` for the part before this one, if there is one.
+    /// The value to pass as `before=` to get the previous part, if there is one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub earlier: Option<String>,
 }
 
-/// What `workload add` and `workload adopt` ask for.
+/// The request for `workload add` and `workload adopt`.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct WorkloadAdd {
     pub name: String,
     pub spec: WorkloadSpec,
-    /// The definition of a clone or of a Compose project. It holds passwords.
+    /// The definition of a clone or of a Compose project. It contains passwords.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub definition_base64: Option<String>,
-    /// What becomes the first replica as it runs. It needs a definition.
+    /// The running container or project that is adopted as the first replica. It requires a definition.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub original: Option<Original>,
 }
 
-/// What `workload set` asks for.
+/// The request for `workload set`.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct WorkloadSet {
-    /// What it becomes, as a whole.
+    /// The complete new specification.
     pub spec: WorkloadSpec,
-    /// The version that was changed: if there is a newer one, nothing is done.
+    /// The version on which the change is based. If a newer version exists, nothing is changed.
     pub changed: u64,
-    /// A new definition of its containers. It holds passwords.
+    /// A new definition of the containers. It contains passwords.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub definition_base64: Option<String>,
 }
 
-/// A definition that is to be compared with that of a workload.
+/// A definition to compare with a workload's current definition.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct WorkloadDefinition {
     pub definition_base64: String,
 }
 
-/// What `workload start|stop|restart|retry|move|reload` ask for.
+/// The request for `workload start|stop|restart|retry|move|reload`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case", deny_unknown_fields)]
 pub enum WorkloadOrder {
-    /// It runs.
+    /// Starts the workload.
     Start,
-    /// It does not run.
+    /// Stops the workload.
     Stop,
-    /// It restarts on its node.
+    /// Restarts the workload on its node.
     Restart,
-    /// What has failed is tried again without the usual wait.
+    /// Retries whatever has failed, without the usual delay.
     Retry,
-    /// It runs on another node.
+    /// Moves the workload to another node.
     Move {
         /// The node's name.
         to: String,
     },
-    /// Its replicas get the reload signal.
+    /// Sends the reload signal to the replicas.
     Reload,
 }
 
-/// What `workload promote`, `workload move --cancel` and `workload data --discard` ask for.
+/// The request for `workload promote`, `workload move --cancel` and `workload data --discard`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case", deny_unknown_fields)]
 pub enum WorkloadDataOrder {
-    /// The move or promotion that is under way is given up.
+    /// Aborts the move or promotion that is in progress.
     Cancel,
-    /// The standby becomes the owner. The owner itself, or a replaced one, goes on with the files that it has now.
+    /// Makes the standby the owner. If the node is the current owner or a replaced owner, it continues with the files
+    /// that it has now.
     Promote {
-        /// The node's name; by default, the standby's.
+        /// The node's name. The default is the standby.
         #[serde(default)]
         node: Option<String>,
     },
-    /// The standby becomes the owner, even if its copy lacks mounts or directories. They begin empty.
+    /// Makes the standby the owner even if its copy is missing mounts or directories. Those start out empty.
     #[doc(hidden)]
     PromoteIncomplete {
         /// The standby's name.
         node: String,
     },
-    /// A node that is not the owner deletes its data.
+    /// Deletes the data on a node that is not the owner.
     Discard {
         /// The node's name.
         node: String,
@@ -383,8 +387,8 @@ mod tests {
 
     use super::*;
 
-    // These names are read too. Answers spell them as the whole API does, and a failback delay is the priority mode.
-    // AV-26
+    // These names are accepted as aliases. Responses use the same naming style as the rest of the API, and a failback
+    // delay selects priority mode. AV-26
     #[test]
     fn the_fields_of_a_policy_keep_their_names() {
         let policy = json!({

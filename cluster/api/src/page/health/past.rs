@@ -1,4 +1,4 @@
-//! What was wrong with the servers at an earlier moment, as the page of that moment.
+//! The history of server health. It reconstructs the health page for an earlier point in time.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,25 +12,25 @@ use postroad_core::{collect::StableSort, time::WallTime};
 use super::Mesh;
 use crate::status::health::{Moment, ServerHealth, ServerState, Sight};
 
-/// A time in which the same was wrong.
+/// A period during which the problems did not change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Stretch<'a> {
-    /// Its beginning.
+    /// The start of the period.
     pub from: WallTime,
-    /// Its end.
+    /// The end of the period.
     pub to: WallTime,
-    /// What was wrong.
+    /// The problems during the period.
     pub moment: &'a Moment,
 }
 
 impl Stretch<'_> {
-    /// Pairs of a prober and a server that it did not reach.
+    /// Returns the number of pairs in which the prober did not reach the server.
     pub fn missed(&self) -> usize {
         let opinions = self.moment.opinions.values().flat_map(BTreeMap::values);
         opinions.filter(|opinion| **opinion == Opinion::Missed).count()
     }
 
-    /// What was wrong, as a sentence.
+    /// Describes the problems in one sentence.
     pub fn describe(&self) -> String {
         let hidden = &self.moment.verdicts;
         match (hidden.len(), self.missed()) {
@@ -43,12 +43,12 @@ impl Stretch<'_> {
 }
 
 impl Mesh {
-    /// The last moment that is not after a time, or else the first one.
+    /// Returns the last history entry at or before `at`, or the first entry if there is none.
     pub fn moment(&self, at: WallTime) -> Option<&Moment> {
         self.past.iter().rfind(|moment| moment.at <= at).or(self.past.first())
     }
 
-    /// The past without repetitions, oldest first.
+    /// Returns the history with consecutive identical entries merged, oldest first.
     pub fn stretches(&self) -> Vec<Stretch<'_>> {
         let mut stretches: Vec<Stretch<'_>> = Vec::new();
         for moment in &self.past {
@@ -66,7 +66,8 @@ impl Mesh {
         stretches
     }
 
-    /// The page as it was at a moment. Only what was wrong is remembered, so everything else counts as reached.
+    /// Reconstructs the page as it was at `moment`. Only problems are recorded, so all other probes count as
+    /// successful.
     #[must_use]
     pub fn at(&self, moment: &Moment) -> Self {
         let events: Vec<VerdictEvent> = self.events.iter().filter(|event| event.at <= moment.at).cloned().collect();
@@ -81,14 +82,14 @@ impl Mesh {
         Self { now: moment.at, judged_by, rules, servers, events, past: Vec::new(), names: Vec::new() }
     }
 
-    /// The zone of each prober.
+    /// Returns the zone of each prober.
     fn zones(&self) -> BTreeMap<&str, Option<&str>> {
         let sights = self.servers.iter().flat_map(|server| &server.probers);
         sights.map(|(prober, sight)| (prober.as_str(), sight.zone.as_deref())).collect()
     }
 }
 
-/// A server that was there then and is not any more.
+/// Returns a placeholder for a server that has since been removed.
 fn removed(name: &str) -> ServerHealth {
     ServerHealth {
         name: name.to_owned(),
@@ -109,10 +110,10 @@ fn removed(name: &str) -> ServerHealth {
     }
 }
 
-/// What is known of a moment.
+/// The data that is available for an earlier point in time.
 struct PastView<'a> {
     moment: &'a Moment,
-    /// The changes of verdicts until then, newest first.
+    /// The verdict changes up to that time, newest first.
     events: &'a [VerdictEvent],
     zones: BTreeMap<&'a str, Option<&'a str>>,
 }

@@ -4,21 +4,22 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-/// How long flows stalled when their circuit left a silent relay or had none, or their lane was lost: from the last
-/// acknowledgement before that to the first answer after it.
+/// Statistics on how long flows stalled because their circuit left an unresponsive relay or had no relay, or because
+/// their lane was lost. A stall lasts from the last acknowledgement before the event to the first response after it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Stall {
     /// Why the circuit or the lane left its relay.
     pub cause: String,
     pub count: u64,
-    /// Their sum, in microseconds.
+    /// The total duration of the stalls, in microseconds.
     pub sum_us: u64,
-    /// How many were no longer than so many milliseconds.
+    /// A cumulative histogram: the number of stalls that lasted at most the given number of milliseconds.
     pub within_ms: BTreeMap<u64, u64>,
 }
 
 impl Stall {
-    /// The smallest bound that covers this share of them, in milliseconds; `None` if none does.
+    /// Returns the smallest bucket bound, in milliseconds, that covers `percent` of the stalls. Returns `None` if no
+    /// bucket does.
     pub fn share_ms(&self, percent: u64) -> Option<u64> {
         let wanted = (self.count * percent).div_ceil(100);
         self.within_ms.iter().find(|(_, count)| **count >= wanted).map(|(ms, _)| *ms)
@@ -27,50 +28,51 @@ impl Stall {
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Flows {
-    /// Open at this node.
+    /// The number of open flows at this node.
     pub open: u64,
-    /// Ended at this node since it started.
+    /// The number of flows that have ended at this node since it started.
     pub ended: u64,
-    /// Tunnels refused at this node since it started.
+    /// The number of tunnels rejected at this node since it started.
     pub refused: u64,
-    /// The same by the stable code of the reason, by `consumer` or `target`: this node's end of the tunnel.
+    /// The rejected tunnels by this node's end of the tunnel (`consumer` or `target`), and then by error code.
     #[serde(default)]
     pub refused_by_reason: BTreeMap<String, BTreeMap<String, u64>>,
-    /// How long flows of this node have stalled since it started, by cause.
+    /// The stalls of this node's flows since it started, by cause.
     #[serde(default)]
     pub stalls: Vec<Stall>,
-    /// What they use of this node's budget for bytes that their readers have not taken.
+    /// How much of this node's budget for unread data the flows are using.
     #[serde(default)]
     pub buffered_bytes: u64,
     /// The lanes of large flows.
     #[serde(default)]
     pub lanes: Lanes,
-    /// Open in the fleet, by the nodes' last reports: both ends of a flow count it, so it is half their sum.
+    /// The number of open flows in the cluster. It is half the sum of the nodes' last reports, because both ends count
+    /// each flow.
     pub fleet: Option<u64>,
 }
 
 /// The lanes of a node.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Lanes {
-    /// How many carry a flow.
+    /// The number of lanes that carry a flow.
     pub open: usize,
-    /// The same by peer, relay and direction.
+    /// The open lanes by peer, relay and direction.
     pub paths: Vec<UsedPath>,
-    /// Relays that get no lanes to a peer at the moment.
+    /// Relays that are currently not used for lanes to a peer.
     pub avoided: Vec<AvoidedPath>,
-    /// The memory that they may take now.
+    /// The memory that the lanes may currently use.
     pub memory_bytes: usize,
-    /// The node's budget for that.
+    /// The node's memory budget for lanes.
     pub memory_bytes_max: usize,
-    /// What lanes have sent since the node started.
+    /// The bytes that lanes have sent since the node started.
     pub sent_bytes: u64,
     pub received_bytes: u64,
-    /// How many this node has ended as their sender, by reason.
+    /// The number of lanes that this node has closed as the sender, by reason.
     pub ended: BTreeMap<String, u64>,
 }
 
 impl Lanes {
-    /// Whether the node has had a large flow.
+    /// Returns whether the node has had a large flow.
     pub const fn are_used(&self) -> bool {
         self.sent_bytes > 0 || self.received_bytes > 0 || !self.avoided.is_empty()
     }
@@ -83,14 +85,14 @@ pub struct UsedPath {
     pub peer: String,
     /// The name of the relay.
     pub relay: String,
-    /// Whether this node sends.
+    /// Whether this node is the sender.
     pub sends: bool,
     pub lanes: u64,
-    /// What they have carried.
+    /// The bytes that the lanes have carried.
     pub bytes: u64,
 }
 
-/// A relay that gets no lanes to a peer.
+/// A relay that is not used for lanes to a peer.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AvoidedPath {
     /// The name of the other node.

@@ -1,53 +1,53 @@
-//! The sessions, circuits and links of one node, and its service as a relay.
+//! The sessions, circuits and links of one node, and its relay service.
 
 use std::collections::BTreeMap;
 
 use postroad_cluster::id::{LinkId, NodeId};
 use serde::{Deserialize, Serialize};
 
-/// The session of this node with a relay.
+/// This node's session with a relay.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Session {
     pub relay: NodeId,
     pub name: String,
-    /// Where it is dialled.
+    /// The address that is dialled.
     pub address: String,
     /// Whether it is established.
     pub up: bool,
     /// `idle`, `dialling`, `greeting`, `up`, `waiting` or `left`.
     pub phase: String,
-    /// Failed attempts in a row.
+    /// The number of consecutive failed attempts.
     pub failures: u32,
     /// Why the last attempt or session ended.
     pub last_error: Option<String>,
-    /// The last round trip, in microseconds.
+    /// The latest round-trip time, in microseconds.
     pub round_trip_us: Option<u64>,
-    /// For how many seconds its packets have travelled over TCP, if they do since UDP gets no answer.
+    /// How many seconds ago the session fell back to TCP because UDP got no response. `None` if it uses UDP.
     #[serde(default)]
     pub over_tcp_seconds: Option<u64>,
-    /// Endpoints that the relay has confirmed.
+    /// The number of endpoints that the relay has confirmed.
     pub registered: usize,
-    /// Endpoints that should be registered there.
+    /// The number of endpoints that should be registered with the relay.
     pub endpoints: usize,
-    /// Refused registrations by link, with the reason.
+    /// Rejected registrations by link, with the reason.
     pub refused: BTreeMap<LinkId, String>,
 }
 
-/// The path over one relay, as a circuit knows it.
+/// The path of a circuit through one relay.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Channel {
     pub relay: NodeId,
     pub name: String,
-    /// Whether it may carry the circuit now.
+    /// Whether the relay can currently carry the circuit.
     pub candidate: bool,
-    /// Whether the session to it is up.
+    /// Whether the session with the relay is up.
     pub connected: bool,
-    /// Whether it is a last resort, since it drains.
+    /// Whether the relay is a last resort because it is draining.
     pub avoided: bool,
-    /// Whether it is a last resort, since it does not carry packets of the circuit's size.
+    /// Whether the relay is a last resort because it cannot carry packets of the circuit's size.
     #[serde(default)]
     pub too_small: bool,
-    /// The round trip of probes to the peer and back, in microseconds.
+    /// The round-trip time of probes to the peer, in microseconds.
     pub round_trip_us: Option<u64>,
 }
 
@@ -64,19 +64,19 @@ pub struct Circuit {
     /// The relay that carries it.
     pub relay: Option<NodeId>,
     pub relay_name: Option<String>,
-    /// Why that one, with the measurements of that moment.
+    /// Why that relay was chosen, including the measurements at the time.
     pub choice: String,
-    /// Open flows on it at this node.
+    /// The number of open flows on the circuit at this node.
     pub flows: u64,
-    /// Whether new flows open on it, or why they do so on others first.
+    /// Whether new flows use this circuit, or why other circuits are preferred.
     pub takes_flows: String,
-    /// Whether its relay is silent and there is no other.
+    /// Whether its relay is unresponsive and no other relay is available.
     pub stranded: bool,
-    /// Moves so far.
+    /// The number of moves so far.
     pub moves: u64,
-    /// Why it moved last.
+    /// The reason for the last move.
     pub move_reason: Option<String>,
-    /// Datagrams sent again after silences.
+    /// The number of datagrams that were retransmitted after a relay went silent.
     pub replayed: u64,
     pub sent_bytes: u64,
     pub received_bytes: u64,
@@ -86,12 +86,12 @@ pub struct Circuit {
 /// A link of this node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Link {
-    /// Its number.
+    /// The link ID.
     pub id: LinkId,
     pub name: String,
     /// The generation of its route.
     pub generation: u64,
-    /// Where this node listens for it.
+    /// The address on which this node listens for the link.
     pub listen: Option<String>,
     /// `none`, `opening`, `open` or `failed`; `None` while its actor is not up.
     pub listener: Option<String>,
@@ -101,29 +101,29 @@ pub struct Link {
     pub target: NodeId,
     /// That node's name.
     pub target_name: String,
-    /// The target, if this is its node.
+    /// The target address, if this is the target node.
     pub target_address: Option<String>,
     /// How many relays receive its new connections.
     pub spread: u8,
-    /// Relays that hold the endpoint, if this is the target node.
+    /// The relays with which the endpoint is registered, if this is the target node.
     pub registered_at: Vec<String>,
-    /// Open flows of it at this node.
+    /// The number of the link's open flows at this node.
     pub flows: u64,
     pub sent_bytes: u64,
     pub received_bytes: u64,
-    /// Open flows by the relay that carries them; those without a relay are under an empty name.
+    /// Open flows by the relay that carries them. Flows without a relay are listed under an empty name.
     pub flows_by_relay: BTreeMap<String, u64>,
-    /// Open flows by the number of the circuit that they are on.
+    /// Open flows by circuit number.
     pub flows_by_circuit: BTreeMap<String, CircuitFlows>,
 }
 
-/// Flows of a link on one circuit.
+/// The flows of a link on one circuit.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CircuitFlows {
     pub flows: u64,
     /// The relay that carries the circuit.
     pub relay: Option<String>,
-    /// Why the newest of them opened there, at the consumer's end.
+    /// Why the newest flow was opened on this circuit. Only set at the consumer's end.
     pub why: Option<String>,
 }
 
@@ -138,24 +138,25 @@ pub struct RelayService {
     /// Open lanes.
     #[serde(default)]
     pub lanes: usize,
-    /// Tunnels admitted since the start, those ahead of need too.
+    /// Tunnels admitted since the service started, including those admitted in advance.
     pub admitted: u64,
-    /// Refusals since the start, by code.
+    /// Rejections since the service started, by error code.
     pub refused: BTreeMap<String, u64>,
-    /// Nodes whose packets come over TCP.
+    /// The number of nodes whose packets arrive over TCP.
     #[serde(default)]
     pub over_tcp: usize,
-    /// Why none can come that way, if so.
+    /// Why the relay cannot accept packets over TCP, if it cannot.
     #[serde(default)]
     pub tcp_failure: Option<String>,
     /// Packets forwarded.
     pub packets: u64,
     /// Bytes forwarded.
     pub bytes: u64,
-    /// Sessions since the start of nodes that had had one before; older releases do not count them.
+    /// The number of sessions since the service started that were opened by a node that had been connected before.
+    /// Older releases do not count them.
     #[serde(default)]
     pub reconnects: Option<u64>,
-    /// The resident memory of the node's worker.
+    /// The resident memory of the node's worker process.
     #[serde(default)]
     pub memory_bytes: Option<u64>,
 }

@@ -1,4 +1,4 @@
-//! The relays of the cluster, with their states and drains.
+//! The status of the cluster's relays, including the progress of drains.
 
 use std::collections::BTreeMap;
 
@@ -22,12 +22,12 @@ pub enum RelayState {
     Pending,
     /// It is being taken out of service.
     Draining,
-    /// Most of the nodes that measure it do not reach it (RP-18).
+    /// Most of the nodes that measure it cannot reach it (RP-18).
     Unreachable,
 }
 
 impl RelayState {
-    /// The name that people read.
+    /// Returns the display name.
     #[must_use]
     pub const fn as_str(self) -> &'static str {
         match self {
@@ -52,33 +52,34 @@ pub const fn relay_state(view: &RelayView, is_unreachable: bool) -> RelayState {
     }
 }
 
-/// The relays, with their totals.
+/// All relays, with totals by state.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Relays {
-    /// How many are ready.
+    /// The number of ready relays.
     pub ready: usize,
-    /// How many are pending.
+    /// The number of pending relays.
     pub pending: usize,
-    /// How many drain.
+    /// The number of draining relays.
     pub draining: usize,
-    /// How many are unreachable.
+    /// The number of unreachable relays.
     pub unreachable: usize,
-    /// How many of the ready ones are independent of each other (RP-3).
+    /// The number of ready relays that are independent of each other (RP-3).
     pub independent: usize,
-    /// How many of the ready ones are off the control nodes.
+    /// The number of ready relays that are not on control nodes.
     pub off_control: usize,
-    /// How many of those are independent of each other (RP-61).
+    /// The number of those relays that are independent of each other (RP-61).
     pub off_control_independent: usize,
-    /// Ready relays that are not independent of another: both names, and what they share or what is not configured.
+    /// Pairs of ready relays that are not independent, with the failure domain that they share or that is not
+    /// configured.
     pub shared: Vec<SharedDomain>,
-    /// Each of them.
+    /// The individual relays.
     pub list: Vec<Relay>,
-    /// The fleet's circuits, the busiest first, bounded; on control nodes.
+    /// A size-limited list of the cluster's circuits, busiest first. Only set on control nodes.
     pub circuits: Vec<CircuitLoad>,
 }
 
 impl Relays {
-    /// Independent relays that may be lost while one is left.
+    /// Returns how many independent relays can fail while still leaving one.
     #[must_use]
     pub fn can_lose(&self) -> u64 {
         self.independent.saturating_sub(1) as u64
@@ -88,54 +89,54 @@ impl Relays {
 /// Two relays that may fail together.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SharedDomain {
-    /// One.
+    /// The name of the first relay.
     pub one: String,
     pub other: String,
-    /// What they share, or what is not confirmed.
+    /// The failure domain that they share, or that is not confirmed to differ.
     pub what: String,
 }
 
-/// One relay.
+/// The status of one relay.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Relay {
     pub id: NodeId,
     pub name: String,
-    /// Where other nodes reach it.
+    /// The address at which other nodes reach it.
     pub address: String,
     pub state: RelayState,
-    /// Why it is ready or not, from the cluster's state; empty where that is not known.
+    /// Why it is or is not ready, according to the cluster state. Empty if unknown.
     pub reason: String,
     /// Whether it runs on a control node.
     pub local: bool,
     pub domain: FailureDomain,
-    /// Nodes that reach it, with the round-trip time in microseconds.
+    /// Nodes that can reach it, with the round-trip time in microseconds.
     pub reachable_from: BTreeMap<String, u64>,
-    /// Nodes that do not, with the reason.
+    /// Nodes that cannot reach it, with the reason.
     pub unreachable_from: BTreeMap<String, String>,
-    /// Whether it has reported to the leader lately; `None` where the leader was not reached.
+    /// Whether it has reported to the leader recently. `None` if the leader was unreachable.
     pub connected: Option<bool>,
-    /// Circuits that it carries in the whole fleet, by the nodes' reports.
+    /// The number of circuits that it carries across the cluster, according to the nodes' reports.
     pub circuits: Option<u64>,
-    /// Flows on them.
+    /// The number of flows on those circuits.
     pub flows: Option<u64>,
-    /// Revoked routes that it has not applied yet, and those for which it is stale; known on control nodes (RP-35).
+    /// The route revocations that it has not applied yet, both pending and stale. Only known on control nodes (RP-35).
     pub revocations: Option<PendingRevocations>,
-    /// Its drain, while it is out of service; known on control nodes.
+    /// Its drain, while it is out of service. Only known on control nodes.
     pub drain: Option<DrainView>,
-    /// Whether it refuses the cluster everything that touches its host, as far as is known (RP-47).
+    /// Whether it is known to reject all requests from the cluster that affect its host (RP-47).
     #[serde(default)]
     pub protected: bool,
-    /// From when `relay remove` takes it, if it is a remote relay that is offline (RP-49).
+    /// The earliest time at which `relay remove` accepts it, if it is a remote relay that is offline (RP-49).
     #[serde(default)]
     pub removable_after: Option<WallTime>,
-    /// What it can do besides carrying; `None` where its release is not known. The two releases of format level 1
-    /// cannot be told apart, and only the second votes on leases.
+    /// Its capabilities other than forwarding. `None` if its release is unknown. The two releases at format level 1 are
+    /// indistinguishable, and only the second one votes on leases.
     #[serde(default)]
     pub capabilities: Option<Vec<String>>,
 }
 
 impl Relay {
-    /// A relay from the cluster's state, without reports of nodes.
+    /// Builds the status from the cluster state alone, without reports from nodes.
     #[must_use]
     pub fn agreed(id: NodeId, view: &RelayView) -> Self {
         Self {
@@ -159,7 +160,7 @@ impl Relay {
         }
     }
 
-    /// The state with what is left of a drain: `draining (3 flows left, moving)`.
+    /// Describes the state, including the progress of a drain: `draining (3 flows left, moving)`.
     #[must_use]
     pub fn describe_state(&self) -> String {
         let progress = self.drain.as_ref().and_then(|drain| drain.progress.as_ref());
@@ -177,34 +178,34 @@ impl Relay {
 /// Revocations that a relay has not applied.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PendingRevocations {
-    /// For less than 90 s.
+    /// Revocations that have been outstanding for less than 90 s.
     pub pending: usize,
-    /// For longer: nothing of these routes is admitted through it.
+    /// Revocations that have been outstanding for longer. Nothing on these routes is admitted through the relay.
     pub stale: usize,
 }
 
 /// The progress of a drain.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DrainView {
-    /// When it began.
+    /// When the drain started.
     pub since: WallTime,
-    /// When the relay disconnects what is left.
+    /// When the relay disconnects whatever remains.
     pub ends: WallTime,
-    /// Circuits and flows that are left, and the phase; `None` where the leader was not reached.
+    /// The remaining circuits and flows, and the phase. `None` if the leader was unreachable.
     pub progress: Option<Progress>,
-    /// Nodes that have not reported yet what they have there.
+    /// Nodes that have not yet reported their use of the relay.
     pub unheard: Vec<String>,
 }
 
-/// A circuit of the fleet.
+/// A circuit anywhere in the cluster, with its load.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CircuitLoad {
     /// The nodes at its ends.
     pub between: [String; 2],
-    /// Its number, as text since it takes all 64 bits.
+    /// The circuit number. It is a string because it uses all 64 bits.
     pub circuit: String,
     /// The relay that carries it.
     pub relay: Option<String>,
-    /// Flows on it.
+    /// The number of flows on it.
     pub flows: u64,
 }

@@ -1,4 +1,4 @@
-//! Sentences that say why a workload waits for its data, what is wrong with its copy, and what to do next.
+//! Messages that explain why a workload is waiting for its data, what is wrong with its copy, and what to do next.
 
 use std::time::Duration;
 
@@ -12,7 +12,8 @@ use super::{
 use crate::format;
 
 impl WorkloadStatus {
-    /// Whether its replica is missing only because a move has stopped it. That is no outage, unless the start fails.
+    /// Returns whether the replica is only missing because a move stopped it. This does not count as an outage unless
+    /// the replica then fails to start.
     #[doc(hidden)]
     #[must_use]
     pub fn is_paused_by_move(&self, now: WallTime) -> bool {
@@ -30,14 +31,14 @@ impl WorkloadStatus {
         })
     }
 
-    /// The standby, if it would be promoted without an operator.
+    /// Returns the standby if it would be promoted automatically.
     #[doc(hidden)]
     #[must_use]
     pub fn automatic_successor(&self) -> Option<&str> {
         let data = self.data.as_ref()?;
         let after = u64::from(data.promote_after_seconds?);
         let loss = u64::from(data.max_loss_seconds?);
-        // `--max-loss` counts only until the owner falls silent, so the wait for the promotion is added to it.
+        // `--max-loss` only applies up to the time when the owner became unreachable, so add the promotion delay.
         let silence = if data.is_unreachable(&data.owner) { after } else { 0 };
         let is_fresh = data.copy?.age_seconds <= loss + silence;
         if !is_fresh || data.is_doubted || self.why_standby_cannot_start().is_some() {
@@ -46,12 +47,12 @@ impl WorkloadStatus {
         data.promotable()
     }
 
-    /// Why its data keeps it from its desired state, if it does.
+    /// Explains why the workload's data prevents it from reaching its desired state, if it does.
     pub(super) fn why_data(&self, data: &DataStatus) -> Option<String> {
         let name = &self.name;
         let owner = &data.owner;
         if let Some(change) = &data.change {
-            // A lease ends only by its voters, so the reason that names them says more.
+            // Only the voters can end a lease, so a lack of votes is the more useful explanation.
             let lacks_votes = !self.voters.is_empty() && self.voting() < self.majority();
             let votes = format!("; {} of the {} relays that are needed vote on it", self.voting(), self.majority());
             return Some(change.summary() + if lacks_votes { &votes } else { "" });
@@ -97,9 +98,9 @@ impl WorkloadStatus {
         Some(format!("it can run only on {owner}, which has its data; {owner}: {obstacle}"))
     }
 
-    /// Why its data could not leave its owner now, if so.
+    /// Explains why the data cannot currently be moved off its owner, if it cannot.
     pub(super) fn why_data_stays(&self, data: &DataStatus) -> Option<String> {
-        // A move needs no pause of the replica, so `PauseTooShort` is no obstacle.
+        // A move does not need to pause the replica, so `PauseTooShort` does not block it.
         let lasts = |trouble: &&TroubleStatus| !matches!(trouble.kind, DataFault::PauseTooShort | DataFault::Failed);
         let trouble =
             |node: &str| data.trouble_of(node).filter(lasts).map(|trouble| format!("{node}: {}", trouble.reason));
@@ -116,7 +117,7 @@ impl WorkloadStatus {
         Some(if obstacles.is_empty() { "it may run on no other node".to_owned() } else { some(obstacles) })
     }
 
-    /// What its owner has found instead of its data, and what to do.
+    /// Returns a message and a hint if the owner found its data missing, replaced or outdated.
     #[doc(hidden)]
     #[must_use]
     pub fn lost_data(&self) -> Option<(String, String)> {
@@ -140,7 +141,7 @@ impl WorkloadStatus {
         Some((message, hint + &self.restore_advice()))
     }
 
-    /// Why its copy is stale, and what to do.
+    /// Returns a message and a hint if the copy is stale.
     #[doc(hidden)]
     #[must_use]
     pub fn stale_copy(&self) -> Option<(String, String)> {
@@ -174,7 +175,7 @@ impl WorkloadStatus {
         Some((format!("it should get a copy every {interval}, but {}{cause}", data.copy_summary()), hint))
     }
 
-    /// How it gets a standby, if it names other nodes and none of them is one.
+    /// Explains how to get a standby if the workload lists other nodes but none of them is a standby.
     #[doc(hidden)]
     #[must_use]
     pub fn way_to_standby(&self) -> Option<String> {
@@ -196,7 +197,7 @@ impl WorkloadStatus {
         })
     }
 
-    /// The reason for the time between a move's end and the first healthy replica.
+    /// Returns the explanation for the period between the end of a move and the first healthy replica.
     pub(super) fn why_resuming(&self, data: &DataStatus, now: WallTime) -> Option<String> {
         let outcome = data.outcome.as_ref()?;
         if !self.is_paused_by_move(now) {

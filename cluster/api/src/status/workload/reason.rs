@@ -1,4 +1,4 @@
-//! Sentences that say why a workload is not in its desired state, and why it cannot move.
+//! Messages that explain why a workload is not in its desired state, and why it cannot move.
 
 use postroad_cluster::{
     printable::some,
@@ -9,8 +9,8 @@ use postroad_core::time::WallTime;
 use super::{CandidateStatus, REPLACED_WITHIN, WorkloadState, WorkloadStatus};
 
 impl WorkloadStatus {
-    /// Why no other node could take one of its replicas now, if so. One on which the program has just failed would fail
-    /// again.
+    /// Explains why no other node could currently take one of the replicas, if none could. A node on which the program
+    /// has just failed does not count, because the program would fail again.
     #[must_use]
     pub fn why_immovable(&self, now: WallTime) -> Option<String> {
         if let Some(data) = &self.data {
@@ -35,13 +35,13 @@ impl WorkloadStatus {
         })
     }
 
-    /// The nodes that do not say what runs on them, each with the reason.
+    /// Returns the nodes that are not reporting their replicas, each with the reason.
     fn unseen(&self) -> impl Iterator<Item = (&String, &String)> {
         let silent = self.candidates.iter().filter(|candidate| !candidate.is_drained && !candidate.is_reporting);
         silent.filter_map(|candidate| Some((&candidate.node, candidate.obstacle.as_ref()?)))
     }
 
-    /// Why it is not in its desired state, if it is not.
+    /// Explains why the workload is not in its desired state, if it is not.
     #[doc(hidden)]
     pub fn why(&self, now: WallTime) -> Option<String> {
         if let Some(adoption) = self.why_adopting()
@@ -119,7 +119,7 @@ impl WorkloadStatus {
         })
     }
 
-    /// Why it does not run on its only node alone yet.
+    /// Explains why the workload does not yet run exclusively on its only node.
     fn why_elsewhere(&self) -> Option<String> {
         let only = self.only_node.as_ref()?;
         if self.serving().any(|replica| replica.node == *only) {
@@ -134,14 +134,14 @@ impl WorkloadStatus {
         Some(format!("it moves to {only} once that node can start it{obstacle}"))
     }
 
-    /// Where and why the last restart has halted, if it has.
+    /// Explains where and why the last restart halted, if it did.
     #[doc(hidden)]
     #[must_use]
     pub fn why_restart_halted(&self) -> Option<String> {
         Some(format!("its restart has halted, since the replica failed{}", self.restart_error.as_ref()?.sentence()))
     }
 
-    /// What is being done with its original, while that is taken over or given back.
+    /// Describes the progress of adopting the original or giving it back.
     fn why_adopting(&self) -> Option<String> {
         let original = self.original.as_ref()?;
         let name = &original.name;
@@ -173,7 +173,7 @@ impl WorkloadStatus {
         }
     }
 
-    /// The nodes that may have a replica that nobody sees, as a clause.
+    /// Returns a clause that lists the nodes that may be running an unreported replica.
     fn doubt(&self) -> Option<String> {
         let silent: Vec<String> = self.unseen().map(|(node, obstacle)| format!("{node} ({obstacle})")).collect();
         if silent.is_empty() {
@@ -182,18 +182,18 @@ impl WorkloadStatus {
         Some(format!("it may still be running on {}", some(silent)))
     }
 
-    /// The same as an addition to a sentence.
+    /// Like `doubt`, but formatted for appending to a sentence.
     fn doubts(&self) -> String {
         self.doubt().map(|doubt| format!("; {doubt}")).unwrap_or_default()
     }
 
-    /// The nodes whose replicas do not serve.
+    /// Returns the candidate nodes that have no serving replica.
     pub(super) fn others(&self) -> impl Iterator<Item = &CandidateStatus> {
         self.candidates.iter().filter(|candidate| self.serving().all(|replica| replica.node != candidate.node))
     }
 
-    /// Where a replica has stopped by itself last, and why, unless one serves there again. An old failure does not
-    /// explain why a replica that runs now is unhealthy.
+    /// Describes where and why a replica last exited unexpectedly, unless a replica is serving on that node again. An
+    /// old failure is ignored if a running replica is unhealthy, because it does not explain that.
     fn newest_failure(&self, now: WallTime) -> Option<String> {
         let may_run = |candidate: &&CandidateStatus| self.data.as_ref().is_none_or(|data| data.owner == candidate.node);
         let failures =
@@ -205,7 +205,7 @@ impl WorkloadStatus {
         Some(format!("on {} it stopped {} s ago: {failure}", candidate.node, now.since(*at).as_secs()))
     }
 
-    /// Why a replica is missing.
+    /// Explains why a replica is missing.
     fn why_missing(&self, now: WallTime) -> String {
         if let Some(failure) = self.newest_failure(now) {
             return failure;

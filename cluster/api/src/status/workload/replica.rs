@@ -1,4 +1,4 @@
-//! The state of one replica.
+//! The status of one replica.
 
 use std::{fmt, time::Duration};
 
@@ -10,38 +10,40 @@ use postroad_cluster::workload::{
 use postroad_core::time::{MonotonicTime, WallTime};
 use serde::{Deserialize, Serialize};
 
-/// Why a replica that is not wanted gets no connections. Commands of release 0.3.0 recognise these words, so they stay.
+/// The reason why a replica that is no longer wanted receives no connections. This text must not change, because
+/// commands of release 0.3.0 match it.
 #[doc(hidden)]
 pub const ABOUT_TO_STOP: &str = "it is about to stop";
 
-/// A replica that runs.
+/// A running replica.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReplicaStatus {
     /// The name of its node.
     pub node: String,
     pub epoch: u64,
     pub since: WallTime,
-    /// What its host cannot promise of it.
+    /// The strict mode guarantee that its host cannot provide, if there is one.
     pub gap: Option<String>,
-    /// Why it does not count as healthy, if so.
+    /// Why it does not count as healthy, if it does not.
     pub obstacle: Option<String>,
-    /// Whether it runs what the workload did before, and is to be replaced.
+    /// Whether it runs an earlier version of the workload and is due to be replaced.
     pub is_old: bool,
-    /// What it uses of its host.
+    /// Its resource usage on the host.
     pub usage: ReplicaUsage,
-    /// The revision that it runs. That is unknown once its node has been told to replace it.
+    /// The revision that it runs. This is unknown once its node has been told to replace it.
     #[serde(default)]
     pub revision: Option<u32>,
     /// Why its latest health check failed, if it did.
     #[serde(default)]
     pub failed_check: Option<String>,
-    /// The index of the log entry of the latest reload that needs nothing more from this replica.
+    /// The log index of the latest reload that requires no further action from this replica.
     #[serde(default)]
     pub reloaded: u64,
-    /// How far its successor has come, while a deployment's old slot or a service's old container gets the connections.
+    /// The progress of its successor while a deployment's old slot or a service's old container still receives the
+    /// connections.
     #[serde(default)]
     pub next_slot: Option<String>,
-    /// Whether its latest health check was answered with a redirect, which passes and says little.
+    /// Whether its latest health check got a redirect, which passes the check but proves little.
     #[serde(default)]
     pub is_check_redirected: bool,
     /// The services of a Compose project.
@@ -50,13 +52,13 @@ pub struct ReplicaStatus {
 }
 
 impl ReplicaStatus {
-    /// Whether it is being stopped, or is going to be.
+    /// Returns whether the replica is stopping or about to be stopped.
     #[must_use]
     pub fn is_stopping(&self) -> bool {
         self.obstacle.as_deref() == Some(ABOUT_TO_STOP)
     }
 
-    /// Why its latest check failed, if that was because another program holds its port.
+    /// Returns why its latest check failed, if the cause was another program holding its port.
     #[doc(hidden)]
     #[must_use]
     pub fn port_conflict(&self) -> Option<&str> {
@@ -67,14 +69,14 @@ impl ReplicaStatus {
 /// A planned stop that ended in a kill.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StopKill {
-    /// How long the replica had.
+    /// How long the replica was given to stop.
     pub after: Duration,
-    /// Whether that was its whole stop timeout. Otherwise its deadline came first.
+    /// Whether that was the full stop timeout. If not, the replica's deadline came first.
     pub is_timeout: bool,
 }
 
 impl StopKill {
-    /// The kill that a keeper has decided on by this change of its phase, if that ended a planned stop.
+    /// Returns the kill if this change in the keeper's phase ended a planned stop by killing the replica.
     #[must_use]
     pub fn of(before: Phase, after: Phase, now: MonotonicTime) -> Option<Self> {
         let Phase::Stopping { since, by } = before else { return None };

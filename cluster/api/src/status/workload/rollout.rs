@@ -1,4 +1,4 @@
-//! The state of a rollout, and the sentences that describe it.
+//! The status of a rollout, and the messages that describe it.
 
 use std::collections::BTreeMap;
 
@@ -11,33 +11,34 @@ use serde::{Deserialize, Serialize};
 
 use super::{ReplicaStatus, WorkloadStatus};
 
-/// A rollout, without the failed replica's output: every member may read a status, and output may be secret.
+/// The status of a rollout. It omits the failed replica's output, because every node may read the status and the output
+/// may contain secrets.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RolloutStatus {
-    /// The index of the log entry that began it.
+    /// The index of the log entry that started the rollout.
     pub id: u64,
     pub state: RolloutState,
-    /// The revision that it brings. In a rollback by an operator, the revision that it takes back.
+    /// The revision being rolled out. In a manual rollback, this is the revision being reverted.
     pub revision: u32,
     /// The proven revision that a rollback returns to.
     pub fallback: Option<u32>,
     pub is_manual_rollback: bool,
     pub began: WallTime,
-    /// When it entered its state.
+    /// When the rollout entered its current state.
     pub since: WallTime,
     pub rollback_began: Option<WallTime>,
     /// The first failure of `revision` (AV-24).
     pub error: Option<RolloutError>,
     /// The first failure of `fallback` during the rollback.
     pub rollback_error: Option<RolloutError>,
-    /// Whether the cluster has given up on what the operator asked for.
+    /// Whether the cluster has abandoned the change that the operator requested.
     pub has_failed: bool,
-    /// Whether an operator has accepted the failure.
+    /// Whether an operator has acknowledged the failure.
     pub is_dismissed: bool,
 }
 
 impl RolloutStatus {
-    /// Describes a rollout of the log. `name` gives the name of a node.
+    /// Builds the status of a rollout from the cluster state. `name` resolves a node ID to its name.
     #[must_use]
     pub fn of(rollout: &Rollout, name: &dyn Fn(NodeId) -> String) -> Self {
         let error = |failure: &Failure| RolloutError::of(failure, name);
@@ -57,13 +58,13 @@ impl RolloutStatus {
         }
     }
 
-    /// The revision that every replica is to run in the end.
+    /// Returns the revision that all replicas should eventually run.
     #[must_use]
     pub fn target(&self) -> u32 {
         self.fallback.filter(|_| self.rollback_began.is_some()).unwrap_or(self.revision)
     }
 
-    /// The rollout's state with its cause, as a sentence without a full stop.
+    /// Describes the rollout's state and its cause, as a sentence without a full stop.
     #[must_use]
     pub fn summary(&self) -> String {
         let revision = self.revision;
@@ -93,7 +94,7 @@ impl RolloutStatus {
     }
 }
 
-/// Why an attempt of a rollout failed.
+/// Why a rollout attempt failed.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RolloutError {
     pub kind: FailureKind,
@@ -117,7 +118,7 @@ impl RolloutError {
 }
 
 impl ReplicaStatus {
-    /// What the replica runs and whether it is healthy, in words that change only when that does.
+    /// Describes what the replica runs and whether it is healthy. The text only changes when one of those does.
     fn progress(&self) -> String {
         let revision =
             self.revision.map_or_else(|| "the outgoing revision".to_owned(), |number| format!("revision {number}"));
@@ -125,7 +126,7 @@ impl ReplicaStatus {
             _ if self.is_stopping() => format!("{revision} is stopping"),
             (Some(_), _) => format!("{revision} has started and is not healthy yet"),
             _ if self.next_slot.is_some() => format!("{revision} serves until its successor is healthy"),
-            // In a project this also says which other service is still starting.
+            // For a Compose project, this also reports which other service is still starting.
             (None, Some(why)) if !self.services.is_empty() => format!("{revision} serves, but {why}"),
             (None, Some(why)) => format!("{revision} has failed a health check: {why}"),
             (None, None) => format!("{revision} is healthy"),
@@ -134,7 +135,7 @@ impl ReplicaStatus {
 }
 
 impl WorkloadStatus {
-    /// What happens on each node that has a replica or is about to get one, or that cannot be reached.
+    /// Describes the progress on each node that has a replica, is about to get one, or is unreachable.
     #[must_use]
     pub fn placements(&self) -> BTreeMap<String, String> {
         let is_candidate = |node: &String| self.candidates.iter().any(|candidate| candidate.node == *node);
@@ -147,7 +148,8 @@ impl WorkloadStatus {
         unreached.chain(starting).chain(running).chain(self.preparing.iter().cloned()).chain(command).collect()
     }
 
-    /// The latest rollout, if the command before it has failed and there is no proven revision to return to.
+    /// Returns the latest rollout if its `--before-rollout` command failed and there is no proven revision to roll back
+    /// to.
     #[doc(hidden)]
     #[must_use]
     pub fn failed_command(&self) -> Option<&RolloutStatus> {
@@ -157,7 +159,7 @@ impl WorkloadStatus {
             .filter(|rollout| rollout.state == RolloutState::Failed && rollout.error.as_ref().is_some_and(is_command))
     }
 
-    /// What the workload waits for, if that is the command before its rollout.
+    /// Explains what the workload is waiting for, if that is its `--before-rollout` command.
     #[doc(hidden)]
     #[must_use]
     pub fn why_command(&self) -> Option<String> {
@@ -169,14 +171,14 @@ impl WorkloadStatus {
         Some(format!("it has failed{}. Try again: postroad workload retry {name}", error.sentence()))
     }
 
-    /// The latest rollout, if it has failed and nobody has accepted that.
+    /// Returns the latest rollout if it failed and the failure has not been acknowledged.
     #[must_use]
     pub fn failed_rollout(&self) -> Option<&RolloutStatus> {
         self.rollout.as_ref().filter(|rollout| rollout.has_failed && !rollout.is_dismissed)
     }
 
-    /// The latest rollout, if it is under way or needs attention. A single replica that is proven has no others to
-    /// wait for.
+    /// Returns the latest rollout if it is in progress or needs attention. A rollout with a single replica is finished
+    /// once that replica is proven, because there are no others to wait for.
     #[must_use]
     pub fn open_rollout(&self) -> Option<&RolloutStatus> {
         let is_open =

@@ -1,12 +1,12 @@
-//! Why a standby that has a copy would not bring the workload back: it cannot start it, or the copy lacks a mount. The
-//! verdict, the problems, `check` and `promote` all take that from here.
+//! Explains why a standby that has a copy still could not recover the workload: either it cannot start a replica, or
+//! the copy is missing a mount. The verdict, the problems, `check` and `promote` all use this module.
 
 use postroad_cluster::printable::some;
 
 use super::{DataStatus, WorkloadStatus};
 
 impl DataStatus {
-    /// Which mounts or directories the standby's copy lacks, as a sentence without a full stop.
+    /// Lists the mounts or directories that are missing from the standby's copy, as a sentence without a full stop.
     #[doc(hidden)]
     #[must_use]
     pub fn why_copy_is_incomplete(&self) -> Option<String> {
@@ -18,7 +18,8 @@ impl DataStatus {
 }
 
 impl WorkloadStatus {
-    /// Why a node could not start a replica now if it owned the data. A drain is no such reason.
+    /// Explains why a node could not currently start a replica if it owned the data. A drain does not count as a
+    /// reason.
     #[doc(hidden)]
     #[must_use]
     pub fn why_host_cannot_start(&self, node: &str) -> Option<String> {
@@ -30,7 +31,8 @@ impl WorkloadStatus {
         if data.standby.as_deref() == Some(node) { data.start_obstacle.clone() } else { None }
     }
 
-    /// Why the standby could not start a replica on all of the data, although it answers and has a copy.
+    /// Explains why the standby could not start a replica with all of the data, even though it is reachable and has a
+    /// copy.
     #[doc(hidden)]
     #[must_use]
     pub fn why_standby_cannot_start(&self) -> Option<String> {
@@ -39,7 +41,7 @@ impl WorkloadStatus {
         self.why_host_cannot_start(standby).or_else(|| data.why_copy_is_incomplete())
     }
 
-    /// The same as a whole sentence, and what to do.
+    /// Like `why_standby_cannot_start`, but returns a complete sentence and a hint.
     #[doc(hidden)]
     #[must_use]
     pub fn unfit_standby(&self) -> Option<(String, String)> {
@@ -61,7 +63,8 @@ mod tests {
 
     use super::*;
 
-    /// A workload whose standby b has a copy and may be promoted automatically, with further fields.
+    /// Builds a workload whose standby `b` has a copy and may be promoted automatically. The arguments supply
+    /// additional fields.
     fn status(mut host: Value, mut data: Value) -> WorkloadStatus {
         host["node"] = json!("b");
         data["owner"] = json!("a");

@@ -1,23 +1,23 @@
-//! A symbolic link whose target is in no copy, as `check` and the status show it.
+//! Symbolic links whose targets are not included in any copy, as shown by `check` and in the status.
 
 use postroad_cluster::{limits::REASON_BYTES_MAX, printable::cleaned, workload::archivist::view::StrayLink};
 use serde::{Deserialize, Serialize};
 
-/// A symbolic link in the data that leads to files outside it.
+/// A symbolic link in the data that points to files outside the data.
 #[doc(hidden)]
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 #[non_exhaustive]
 pub struct StrayLinkStatus {
-    /// The volume or directory that has the link.
+    /// The volume or directory that contains the link.
     pub place: String,
-    /// The link's path in that place.
+    /// The link's path within that volume or directory.
     pub path: String,
     pub target: String,
 }
 
 impl From<&StrayLink> for StrayLinkStatus {
-    /// The texts come from another host, whose programs choose the names of their files.
+    /// Sanitizes the strings, because they come from another host whose programs control the file names.
     fn from(link: &StrayLink) -> Self {
         Self {
             place: cleaned(&link.root.to_string(), REASON_BYTES_MAX),
@@ -28,14 +28,14 @@ impl From<&StrayLink> for StrayLinkStatus {
 }
 
 impl StrayLinkStatus {
-    /// What is wrong, as a sentence without a full stop.
+    /// Describes the problem, as a sentence without a full stop.
     #[must_use]
     pub fn summary(&self) -> String {
         let Self { place, path, target } = self;
         format!("{path} in {place} is a symbolic link to {target}, and no copy has the files there")
     }
 
-    /// What to do about such a link.
+    /// Returns the hint for fixing such a link.
     #[must_use]
     pub fn next_step(workload: &str, has_containers: bool) -> String {
         let flag = if has_containers { "--mount NAME=data" } else { "--data-in DIRECTORY" };

@@ -1,47 +1,51 @@
-//! The verdict on a workload: what the loss of a host, of a site or of all control nodes would do to it.
+//! The verdict on a workload: a forecast of how it would be affected by the loss of a host, a site or all control
+//! nodes.
 //!
-//! Control nodes work it out (`actors/src/workload/verdict.rs`). Commands, the console and alerts only print it.
+//! Control nodes compute the verdict (`actors/src/workload/verdict.rs`). Commands, the console and alerts only display
+//! it.
 
 use serde::{Deserialize, Serialize};
 
-/// What each loss would do to one workload.
+/// How each possible loss would affect one workload.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Verdict {
-    /// The hosts whose loss would change anything. The workload keeps serving without any other host.
+    /// The hosts whose loss would have an effect. The workload keeps serving if any other host is lost.
     pub hosts: Vec<Forecast>,
-    /// The same for sites, which are several hosts with one power supply or one network.
+    /// The sites whose loss would have an effect. A site is a group of hosts that share a power supply or a network.
     pub sites: Vec<Forecast>,
-    /// The loss of all control nodes, with their hosts.
+    /// The forecast for losing all control nodes and their hosts.
     pub control_nodes: Forecast,
-    /// What would replace a replica that is lost while the control nodes are down.
+    /// How a replica would be replaced if it were lost while the control nodes are down.
     pub during_outage: Replacement,
-    /// How the workload could outlive the control nodes, if its lease would end with them.
+    /// Advice on how the workload could survive the loss of the control nodes, if that loss would end its lease.
     pub advice: Option<String>,
-    /// Its URLs that no node serves, even without a loss.
+    /// The workload's URLs that no node serves, even without a failure.
     pub unserved: Vec<String>,
-    /// Whether it has no healthy replica. The forecasts then assume that it runs where it is to start.
+    /// Whether the workload has no healthy replica. In that case, the forecasts assume that it runs where it is due to
+    /// start.
     pub awaits_start: bool,
 }
 
-/// What one loss would do to a workload.
+/// How one loss would affect a workload.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Forecast {
     /// The name of the host or the site.
     pub name: String,
-    /// The nodes whose replicas would be lost with it.
+    /// The nodes whose replicas would be lost.
     pub replicas: Vec<String>,
     pub outcome: Outcome,
-    /// The nodes that are first in line for those replicas. If the workload stops, the standby that can be promoted.
+    /// The preferred nodes for replacing those replicas. If the workload stops, this is the standby that can be
+    /// promoted.
     pub successors: Vec<String>,
-    /// About how long it takes until they start. The program's own startup comes on top.
+    /// The approximate time until the replacements start, excluding the program's own startup time.
     pub after_seconds: Option<u64>,
-    /// Everything that stands against a better outcome.
+    /// Everything that prevents a better outcome.
     pub reasons: Vec<Reason>,
 }
 
-/// The nodes that could replace a lost replica, or else why none could.
+/// The nodes that could replace a lost replica, or the reasons why none could.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Replacement {
@@ -52,46 +56,46 @@ pub struct Replacement {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Outcome {
-    /// A replica serves throughout, and all lost ones are replaced.
+    /// At least one replica keeps serving, and all lost replicas are replaced.
     KeepsServing,
-    /// A replica serves throughout, but not all lost ones are replaced.
+    /// At least one replica keeps serving, but not all lost replicas are replaced.
     FewerReplicas,
-    /// No replica is left, and another node starts one by itself.
+    /// No replica is left, and another node starts one automatically.
     TakenOver,
-    /// The standby is promoted by itself. What was written since its copy is lost.
+    /// The standby is promoted automatically. Everything written since its last copy is lost.
     Promoted,
     /// A replica runs, but clients cannot reach it.
     Unreachable,
-    /// Nothing runs until what was lost returns, or an operator acts.
+    /// Nothing runs until the lost hosts return or an operator intervenes.
     Stops,
-    /// One of a later release.
+    /// An outcome that was added in a later release.
     #[default]
     Unknown,
 }
 
-/// Why a loss does harm. A count is that of the voters that would be `left`, out of `all`.
+/// Why a loss has a harmful effect. In variants with counts, `left` out of `all` voters would remain.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "kind", rename_all = "kebab-case")]
 pub enum Reason {
-    /// The workload names only one node.
+    /// The workload lists only one node.
     OnlyNode,
-    /// It has data, and names no second node.
+    /// The workload has data and lists no second node.
     DataOnOneNode,
     /// The cluster has too few relays for a lease or for spares.
     TooFewRelays,
-    /// The cluster's format level has no spares.
+    /// The cluster's format level does not support spares.
     LevelTooLow,
     /// No node would be left that could run another replica.
     NoOtherNode,
-    /// Another node could, but a change of the workload has to end first.
+    /// Another node could run a replica, but a change to the workload has to finish first.
     NotReadyYet,
-    /// The lease would lose the majority of its voting relays.
+    /// The lease would lose its quorum of voting relays.
     TooFewVoters { left: usize, all: usize },
     /// No leader would be left to place a replica or to promote a standby.
     TooFewControlNodes { left: usize, all: usize },
-    /// No spare would be left to step in without a leader.
+    /// No spare would be left to take over without a leader.
     NoSpare,
-    /// Too few relays would be left to let a spare step in.
+    /// Too few relays would be left for a spare to take over.
     TooFewSpareVoters { left: usize, all: usize },
     /// No reachable standby has a copy of the data.
     NoCopy,
@@ -99,29 +103,29 @@ pub enum Reason {
     StandbyLost,
     /// The standby could not start a replica.
     StandbyUnfit,
-    /// The workload allows no automatic promotion.
+    /// The workload does not allow automatic promotion.
     NeedsPromotion,
     /// An automatic promotion would lose more than `--max-loss` allows.
     CopyTooOld,
-    /// A successor would start on a host with too little room.
+    /// A replacement would start on a host that does not have enough capacity.
     NoRoom,
-    /// No node would be left that serves this URL.
+    /// No node would be left to serve this URL.
     NoIngress { url: String },
     /// No relay would be left to carry connections from other nodes to a replica.
     NoRelay,
-    /// One of a later release.
+    /// A reason that was added in a later release.
     #[serde(other)]
     Unknown,
 }
 
 impl Verdict {
-    /// The forecast for the host of a replica.
+    /// Returns the forecast for the host of a replica.
     #[must_use]
     pub fn for_replica(&self, node: &str) -> Option<&Forecast> {
         self.hosts.iter().find(|forecast| forecast.replicas.iter().any(|replica| replica == node))
     }
 
-    /// Whether this reason applies to the loss of some host.
+    /// Returns whether `reason` applies to the loss of any host.
     #[must_use]
     pub fn applies_to_a_host(&self, reason: &Reason) -> bool {
         self.hosts.iter().any(|forecast| forecast.reasons.contains(reason))
@@ -129,7 +133,8 @@ impl Verdict {
 }
 
 impl Forecast {
-    /// Whether clients would lose the workload for longer than a takeover lasts, or might for lack of room.
+    /// Returns whether the workload would be unavailable for longer than a failover takes, or might be because of
+    /// insufficient capacity.
     #[must_use]
     pub fn is_outage(&self) -> bool {
         match self.outcome {
@@ -139,7 +144,7 @@ impl Forecast {
         }
     }
 
-    /// Whether the workload would stop because its lease loses its majority.
+    /// Returns whether the workload would stop because its lease loses quorum.
     #[must_use]
     pub fn ends_lease(&self) -> bool {
         self.reasons.iter().any(|reason| matches!(reason, Reason::TooFewVoters { .. }))
@@ -147,13 +152,13 @@ impl Forecast {
 }
 
 impl Reason {
-    /// Whether the workload is tied to its node, which is its owner's choice.
+    /// Returns whether the workload is pinned to its node, which is the operator's choice.
     #[must_use]
     pub const fn is_tie(&self) -> bool {
         matches!(self, Self::OnlyNode | Self::DataOnOneNode | Self::TooFewRelays)
     }
 
-    /// Whether the loss takes along a majority that the workload or its takeover needs.
+    /// Returns whether the loss breaks a quorum that the workload or its failover needs.
     #[must_use]
     pub const fn is_lost_majority(&self) -> bool {
         matches!(self, Self::TooFewVoters { .. } | Self::TooFewControlNodes { .. })

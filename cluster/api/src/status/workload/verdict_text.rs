@@ -1,4 +1,4 @@
-//! The verdict on a workload in words. Every command and page takes its sentences from here.
+//! Human-readable descriptions of a workload's verdict. All commands and pages use these messages.
 
 use postroad_cluster::{printable::some, workload::limits::VOTERS_MIN};
 
@@ -8,7 +8,7 @@ use super::{
 };
 
 impl WorkloadStatus {
-    /// What would become of the workload if the host of this node failed now.
+    /// Describes what would happen to the workload if the host of `node` failed now.
     #[must_use]
     pub fn without(&self, node: &str) -> String {
         let Some(verdict) = &self.verdict else { return "what would happen is unknown".to_owned() };
@@ -19,7 +19,7 @@ impl WorkloadStatus {
         }
     }
 
-    /// Whether the verdict is missing only because a node of an earlier release has answered.
+    /// Returns whether the verdict is only missing because the response came from a node of an earlier release.
     #[doc(hidden)]
     #[must_use]
     pub fn is_of_earlier_release(&self) -> bool {
@@ -27,7 +27,7 @@ impl WorkloadStatus {
         self.verdict.is_none() && is_up && self.serving().next().is_some()
     }
 
-    /// A forecast as a sentence that begins with "it", without a full stop.
+    /// Describes a forecast as a sentence that starts with "it" and has no full stop.
     #[doc(hidden)]
     #[must_use]
     pub fn describe(&self, forecast: &Forecast) -> String {
@@ -60,7 +60,7 @@ impl WorkloadStatus {
         format!("{outcome}{joint} {}", self.describe_reasons(&forecast.reasons, &forecast.successors))
     }
 
-    /// What happens without the control nodes, with the advice on it.
+    /// Describes what happens without the control nodes, followed by any advice.
     #[doc(hidden)]
     #[must_use]
     pub fn describe_outage(&self, verdict: &Verdict) -> String {
@@ -71,7 +71,8 @@ impl WorkloadStatus {
         }
     }
 
-    /// How the workload could outlive the control nodes. Other voters do not help an owner that is lost with them.
+    /// Returns advice on how the workload could survive the loss of the control nodes. Choosing other voters does not
+    /// help if the owner of the data is lost with the control nodes.
     #[doc(hidden)]
     #[must_use]
     pub fn advice_on_outage<'a>(&self, verdict: &'a Verdict) -> Option<&'a str> {
@@ -85,8 +86,8 @@ impl WorkloadStatus {
         self.data.is_some() && verdict.control_nodes.reasons.iter().any(is_lack_of_leader)
     }
 
-    /// What the loss of all control nodes' hosts does, and what happens if a replica is lost meanwhile. A stop comes
-    /// with its main reason only, since this loss usually has several.
+    /// Describes the effect of losing the hosts of all control nodes, and what happens if a replica is lost during that
+    /// outage. If the workload stops, only the main reason is given, because this loss usually has several.
     #[doc(hidden)]
     #[must_use]
     pub fn outcome_of_outage(&self, verdict: &Verdict) -> String {
@@ -94,7 +95,7 @@ impl WorkloadStatus {
             return "it stops, since a promotion needs the control nodes".to_owned();
         }
         let loss = &verdict.control_nodes;
-        // That no control node would be left goes without saying.
+        // Skip the obvious reason that no control node would be left.
         if loss.outcome == Outcome::Stops
             && let Some(reason) = loss.reasons.iter().find(|reason| !is_lack_of_leader(reason))
         {
@@ -112,7 +113,7 @@ impl WorkloadStatus {
         }
     }
 
-    /// A reason as a sentence without a full stop.
+    /// Describes a reason as a sentence without a full stop.
     #[doc(hidden)]
     #[must_use]
     pub fn describe_reason(&self, reason: &Reason) -> String {
@@ -151,7 +152,7 @@ impl WorkloadStatus {
         }
     }
 
-    /// Why the loss of one host would take the workload from its clients, in a few words for a table.
+    /// Explains why the loss of one host would make the workload unavailable, briefly enough for a table cell.
     #[doc(hidden)]
     #[must_use]
     pub fn weakness(&self) -> Option<String> {
@@ -180,7 +181,7 @@ impl WorkloadStatus {
         }
     }
 
-    /// Beside `successors`, a lack of nodes concerns only the replicas that those do not replace.
+    /// If there are `successors`, a shortage of nodes only applies to the replicas that they do not replace.
     fn describe_reasons(&self, reasons: &[Reason], successors: &[String]) -> String {
         let mut sentences = Vec::new();
         for reason in reasons {
@@ -218,7 +219,8 @@ const fn is_lack_of_leader(reason: &Reason) -> bool {
 }
 
 impl Forecast {
-    /// What people call the host of this forecast: they know it best by the node of the replica.
+    /// Returns the display name of this forecast's host. It prefers the name of the replica's node, which users know
+    /// best.
     #[must_use]
     pub fn place(&self) -> &str {
         self.replicas.first().unwrap_or(&self.name)
