@@ -1,5 +1,5 @@
-//! The few short worlds that `cargo test` runs: a link outlives its relay, a leader is elected again, and one seed is one world.
-//! All others are in `worlds/`.
+//! The few short simulations that `cargo test` runs. They check that a link survives the loss of its relay, that a new
+//! leader is elected, and that a seed is deterministic. All other simulation tests are in `worlds/`.
 
 use std::{future::poll_fn, io::IoSlice, net::SocketAddr, time::Duration};
 

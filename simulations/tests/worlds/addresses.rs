@@ -1,4 +1,4 @@
-//! Hosts with two addresses, names with several, and resolvers that fail.
+//! Tests hosts with two addresses, names that resolve to several addresses, and failing resolvers.
 
 use std::net::IpAddr;
 
@@ -13,7 +13,7 @@ use postroad_simulations::{
 
 use crate::support::{AMS, End, FAR_PORT, Fleet, NEAR_PORT, ended, ms, run, seconds, until, within};
 
-/// An address that drops what any host sends to it.
+/// An address that drops all packets sent to it.
 fn silent_address(fleet: &Fleet) -> IpAddr {
     let nobody = Host(999);
     for host in (1..20).map(Host) {
@@ -22,7 +22,7 @@ fn silent_address(fleet: &Fleet) -> IpAddr {
     nobody.ip()
 }
 
-/// A fleet whose only relay is known by its second address, and reached there from now on.
+/// A fleet whose only relay now advertises its second address and is reached there.
 async fn with_floating_relay(seed: u64, while_it_returns: impl FnOnce(&Fleet)) -> Fleet {
     let mut fleet = Fleet::new(seed, PathCondition::default(), 0).await;
     fleet.world.stop(AMS).await;
@@ -38,7 +38,7 @@ fn is_over_tcp(fleet: &Fleet) -> bool {
     fleet.status(fleet.web).sessions.iter().any(|session| session.over_tcp_seconds.is_some())
 }
 
-/// Has the link lead to a name.
+/// Points the link's target at a host name.
 async fn retarget(fleet: &Fleet, name: &str) {
     let action = Action::LinkRetarget { link: LinkId(1), target_address: format!("{name}:{FAR_PORT}") };
     fleet.world.propose(action).await.unwrap();
@@ -93,10 +93,10 @@ fn seeds_control_nodes_and_relays_are_reached_although_their_first_addresses_dro
     run(|| async {
         let mut fleet = Fleet::new(304, PathCondition::default(), 0).await;
         let silent = silent_address(&fleet);
-        // Three timeouts in a row are longer than a dial may take.
+        // Three consecutive timeouts would exceed the time limit of a dial.
         fleet.world.fabric.name_addresses("ams", &[silent, silent, silent, fleet.world.hosts[AMS].host.ip()]);
         let new = fleet.world.add(HostPlan { name: "new", role: Role::Node });
-        // The first seed of every world is down, and takes 4 s.
+        // The first seed address in every simulation is down, and takes 4 s to time out.
         Box::pin(within("the join", seconds(6), fleet.world.join(new))).await.unwrap();
         until("it has a snapshot and a session", seconds(3), || fleet.session_is_up(new, AMS)).await;
     });
@@ -124,7 +124,7 @@ fn a_resolver_that_fails_ends_no_connection_and_is_named_until_it_answers_again(
     });
 }
 
-// No host of the simulation has IPv6. The new listener also takes over the port of the old one.
+// Simulated hosts have no IPv6. The new listener also takes over the port of the old one.
 #[test]
 fn a_host_without_ipv6_listens_on_localhost() {
     run(|| async {

@@ -1,11 +1,12 @@
-//! Tunnels that relays admit ahead of need: a busy link asks seldom, and an idle one not at all.
+//! Tests tunnels that relays admit in advance. A busy link rarely has to request admission, and an idle link never
+//! does.
 
 use postroad_cluster::limits::ADMISSION_BATCH_MAX;
 use postroad_simulations::network::PathCondition;
 
 use crate::support::{Fleet, half_close, ms, run, seconds};
 
-/// Flows that open one after the other.
+/// The number of flows, which are opened sequentially.
 const FLOWS: u64 = 200;
 
 /// How many requests the consumer has sent to its relays.
@@ -21,17 +22,17 @@ fn a_busy_link_asks_its_relays_for_many_tunnels_at_a_time() {
         let mut fleet = Fleet::new(150, PathCondition::default(), 1).await;
         let before = asked(&fleet);
         for _ in 0..FLOWS {
-            // Too little for a lane, which is a request of its own.
+            // This is too little data to open a lane, which would be an additional request.
             fleet.open().await.echo().await;
         }
         let asked = asked(&fleet) - before;
         assert!(asked < FLOWS / 2, "{asked} requests for {FLOWS} flows");
-        // An idle link asks for nothing, and then begins with one.
+        // An idle link requests nothing, and then starts again with a single tunnel.
         tokio::time::sleep(seconds(5)).await;
         let admitted = |fleet: &Fleet| fleet.relays.iter().map(|relay| fleet.service(*relay).counters.admitted).sum();
         let before: u64 = admitted(&fleet);
         half_close(fleet.open().await, true).await;
-        // A relay's published state may be a tenth of a second old.
+        // A relay's published state may be up to 100 ms old.
         tokio::time::sleep(ms(200)).await;
         let after: u64 = admitted(&fleet);
         assert_eq!(after, before + 1);

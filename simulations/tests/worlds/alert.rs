@@ -1,4 +1,4 @@
-//! Whoever leads notifies people of problems: once, and also when the leader dies in between.
+//! Tests that the leader sends each alert exactly once, even if the leader dies in the meantime.
 
 use postroad_actors::{
     control::status::leader_facts, ports::handover::Stragglers, problem::ProblemAges, relays::status::RelayState,
@@ -15,7 +15,7 @@ use crate::support::{AMS, Fleet, ms, run, seconds, until_slowly, within};
 
 const FRA: usize = 1;
 
-/// Hands each control node its status every 5 s, as the API of a real node does.
+/// Passes each control node its status every 5 s, as the API of a real node does.
 async fn observe(world: &World, seen: &[ProblemAges], for_seconds: u64) {
     for _ in 0..for_seconds / 5 {
         tokio::time::sleep(seconds(5)).await;
@@ -30,7 +30,7 @@ async fn observe(world: &World, seen: &[ProblemAges], for_seconds: u64) {
     }
 }
 
-/// Who sent which alert message about the node `web`, with its number.
+/// The kind, id and sender of each alert about the node `web`.
 fn about_web(world: &World) -> Vec<(AlertKind, String, String)> {
     let messages = world.receiver.messages().into_iter();
     let about =
@@ -57,7 +57,7 @@ fn a_dead_node_is_notified_once_though_the_leader_dies_too() {
         observe(&world, &seen, 60).await;
         assert_eq!(about_web(&world), []);
 
-        // The receiver is down while the alert message is made, and the leader dies before it is back.
+        // The receiver is down when the alert is created, and the leader dies before the receiver is back.
         world.receiver.set_down(true);
         world.crash(web);
         observe(&world, &seen, 90).await;
@@ -114,7 +114,7 @@ fn a_relay_or_a_node_that_dies_is_one_alert_with_its_consequences_inside() {
     }
 }
 
-/// The kinds of the alert messages that name an unreachable relay, each with that problem's text and advice.
+/// The kind of each alert about an unreachable relay, with the problem's message and hint.
 fn about_unreachable(world: &World) -> Vec<(AlertKind, String)> {
     let mut found = Vec::new();
     for outgoing in world.receiver.messages() {
@@ -125,8 +125,9 @@ fn about_unreachable(world: &World) -> Vec<(AlertKind, String)> {
     found
 }
 
-// The critical event is an alert. The relay reports, and its port is closed to all nodes but the ends of the link.
-// RP-18, with `a_relay_is_unreachable_by_the_majority_of_two_observers` and
+// The critical event in the requirement is an alert. The relay still sends reports, but its port is closed to all nodes
+// except the ends of the link.
+// RP-18, together with `a_relay_is_unreachable_by_the_majority_of_two_observers` and
 // `reports_from_before_a_relay_is_back_from_its_update_count_only_if_they_persist`.
 #[test]
 fn a_relay_that_most_nodes_cannot_reach_is_an_alert_and_only_a_last_resort_until_they_do() {
@@ -153,7 +154,7 @@ fn a_relay_that_most_nodes_cannot_reach_is_an_alert_and_only_a_last_resort_until
             |fleet: &Fleet| [fleet.fleet_status(), fleet.status(fleet.web)].map(|it| it.relays.list[FRA].state);
         assert_eq!(states(&fleet), [RelayState::Unreachable; 2]);
 
-        // It is the last resort of open flows, of new ones, and of a node that starts with the verdict on its disk.
+        // The relay remains a last resort for open flows, new flows, and a node that starts with the verdict on disk.
         fleet.cut_both(fleet.web, AMS, true);
         for flow in &mut flows {
             within("an open flow goes on", seconds(5), flow.echo()).await;
@@ -175,13 +176,13 @@ fn a_relay_that_most_nodes_cannot_reach_is_an_alert_and_only_a_last_resort_until
     });
 }
 
-/// How many verdicts on a relay, and ends of one, the audit has.
+/// The number of audit log entries that declare the relay unreachable or lift that verdict.
 fn verdicts(fleet: &Fleet) -> usize {
     let state = fleet.node(AMS).control().group().unwrap().state();
     state.audit.iter().filter(|line| line.what.starts_with("relay fra is") && line.what.contains("unreachable")).count()
 }
 
-// An update restarts a relay by a handover, which here lasts until most nodes have reported that they miss it.
+// An update restarts a relay through a handover. Here the handover lasts until most nodes report the relay unreachable.
 #[test]
 fn reports_from_before_a_relay_is_back_from_its_update_count_only_if_they_persist() {
     for persists in [false, true] {

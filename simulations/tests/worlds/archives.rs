@@ -1,4 +1,4 @@
-//! How the archive of a release gets from the control nodes to a node.
+//! Tests how a node downloads a release archive from the control nodes.
 
 use std::sync::Arc;
 
@@ -88,7 +88,7 @@ fn an_archive_reaches_every_node_from_any_one_control_node() {
 
 #[test]
 fn a_fetch_goes_on_from_the_same_byte_when_its_control_node_dies() {
-    // One of the two is the control node that is being asked.
+    // One of the two victims is the control node that the node is downloading from.
     for victim in 0..2 {
         run(move || async move {
             let mut world = world().await;
@@ -132,7 +132,7 @@ fn the_search_for_an_archive_that_nobody_has_ends_on_every_node() {
         let (world, id) = (world().await, Digest([1; 32]));
         let refusal = within("web gives up", ARCHIVE_STALL_MAX + seconds(5), fetch(&world, id)).await.unwrap_err();
         assert_eq!(refusal.code, code::RELEASE_UNAVAILABLE, "{refusal}");
-        // A control node that was still looking would find it now.
+        // If a control node were still searching for the archive, it would find it now.
         sleep(seconds(1)).await;
         upload(&world, 0, id).await;
         sleep(seconds(15)).await;

@@ -1,4 +1,5 @@
-//! Slow and stalled readers: they get every byte, hold a bounded part of their nodes' memory, and harm no other flow.
+//! Tests backpressure. Slow and stalled readers receive every byte, use a bounded amount of their nodes' memory, and do
+//! not affect other flows.
 
 use postroad_cluster::limits::{CIRCUIT_BULK_BYTES_MAX, CREDIT_BYTES_MIN, FLOW_BUDGET_BYTES, LANE_WINDOW_BYTES_MIN};
 use postroad_core::level::Level;
@@ -10,7 +11,7 @@ use tokio::{
 
 use crate::support::{Fleet, Flow, fill, ms, receive, run, seconds, send, until, within};
 
-/// What the sockets of a flow's two applications hold in one direction.
+/// The socket buffer space of a flow's two applications in one direction.
 const SOCKETS_BYTES: usize = 2 * (256 << 10);
 
 /// A round trip through a relay takes 40 ms.
@@ -18,7 +19,7 @@ fn far_apart() -> PathCondition {
     PathCondition { delay: ms(10), jitter: ms(0), ..PathCondition::default() }
 }
 
-/// What the receiving node and the sending node use of their budgets.
+/// The buffer budget in use on the receiving node and on the sending node.
 fn buffered(fleet: &Fleet) -> [u64; 2] {
     [fleet.web, fleet.db].map(|host| fleet.node(host).relays().circuits.budget.used_bytes())
 }
@@ -32,7 +33,8 @@ async fn download(flow: &mut Flow, bytes: usize) -> Duration {
     began.elapsed()
 }
 
-/// Opens flows whose readers stop after so many bytes. Returns each with what its sender has written beyond that.
+/// Opens flows whose readers stop after `after_bytes`. Returns each flow with the number of bytes that are still
+/// unread.
 async fn stall(fleet: &mut Fleet, count: usize, after_bytes: usize) -> Vec<(Flow, usize)> {
     let mut stalling = JoinSet::new();
     for _ in 0..count {
@@ -47,7 +49,7 @@ async fn stall(fleet: &mut Fleet, count: usize, after_bytes: usize) -> Vec<(Flow
     stalling.join_all().await
 }
 
-/// Sends messages of mixed sizes to a reader that pauses meanwhile, and returns whether it gets them all.
+/// Sends messages of mixed sizes to a reader that pauses, and returns whether the reader receives all of them.
 async fn outlasts_a_pause(fleet: &mut Fleet) -> bool {
     let Flow { mut near, mut far, .. } = fleet.open().await;
     let sizes = [1_000, 40, 40].repeat(1_500);
@@ -87,7 +89,7 @@ fn stalled_readers_hold_what_the_budgets_count_and_no_transfer_waits_for_them() 
             until("stalled flows give up their lanes", seconds(5), || !fleet.node(fleet.db).relays().flows.has_lanes())
                 .await;
 
-            // The applications know what is between them, whatever the nodes count.
+            // Compute the buffered bytes from the applications' side, independently of the nodes' accounting.
             let in_nodes = stalled.iter().map(|(_, unread)| (unread - SOCKETS_BYTES) as u64);
             let held: u64 = in_nodes.map(|bytes| bytes.saturating_sub(CREDIT_BYTES_MIN)).sum();
             let [at_reader, at_sender] = buffered(&fleet);
@@ -112,7 +114,7 @@ fn stalled_readers_hold_what_the_budgets_count_and_no_transfer_waits_for_them() 
 #[test]
 fn a_lane_does_not_shrink_for_the_notices_of_its_own_flow() {
     run(|| async {
-        // Packets of the circuit often seem to wait in a queue.
+        // With this jitter, the circuit's packets often appear to be queued.
         let jittery = PathCondition { jitter: ms(5), ..far_apart() };
         let mut fleet = Fleet::new(625, jittery, 1).await;
         let mut flow = fleet.open().await;
@@ -131,7 +133,7 @@ fn a_crowd_that_fills_its_path_waits_in_its_sockets_and_lets_messages_pass() {
     run(|| async {
         let slow = PathCondition { bytes_per_second: 5_000_000, jitter: ms(0), ..PathCondition::default() };
         let mut fleet = Fleet::prepared(624, slow, 0, |world| {
-            // Answers to the ingress take no trunk either.
+            // This also keeps responses to the ingress off trunks.
             world.forbid_lanes();
         })
         .await;

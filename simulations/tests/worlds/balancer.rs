@@ -1,4 +1,4 @@
-//! A database balancer as a role of a node: its list of database nodes is the cluster's.
+//! Tests a database balancer that runs as a role of a node and gets its list of database nodes from the cluster.
 
 mod losses;
 
@@ -34,7 +34,7 @@ fn orders() -> Name {
     "orders".parse().unwrap()
 }
 
-/// A control node and a node that runs the balancer, beside a database cluster.
+/// A control node, a node that runs the balancer, and a database cluster.
 struct Places {
     world: World,
     databases: DatabaseFixture,
@@ -58,7 +58,7 @@ impl Places {
         BalancerSpec { databases: DatabaseFixture::listed(databases), on }
     }
 
-    /// Has the balancer use so many database nodes from now on.
+    /// Sets the number of database nodes that the balancer uses.
     async fn list(&self, databases: usize) {
         let consensus = self.world.hosts[AMS].node.as_ref().unwrap().control().consensus.clone().unwrap();
         let known = consensus.state().balancers.get(&orders()).map(|record| record.changed);
@@ -94,7 +94,7 @@ impl Places {
     }
 }
 
-// Connections outlive reloads, also while no control node runs, and are still closed by a failover.
+// Connections survive reloads, even while no control node is running, and a failover still closes them.
 #[test]
 fn a_connection_that_was_handed_over_is_closed_with_its_primary() {
     run(|| async {
@@ -112,12 +112,12 @@ fn a_connection_that_was_handed_over_is_closed_with_its_primary() {
         let status = places.status().unwrap();
         assert_eq!((status.generation, status.nodes.iter().map(|node| node.open.ro).sum::<u64>()), (1, 1));
 
-        // The old primary lives on, so only the balancer can end the connection.
+        // The old primary keeps running, so only the balancer can close the connection.
         places.databases.elect(1);
         sleep(seconds(3)).await;
         assert!(!writer.is_open().await && reader.is_open().await);
 
-        // A long handover holds a write back, and passes it on once the primary is confirmed.
+        // During a long handover a write is held back. It is forwarded once the primary is confirmed.
         let mut writer = places.connect(false).await.unwrap();
         assert!(places.world.hand_over(&[WEB], Stragglers::Defer).await[0].is_ok());
         writer.send(b"INSERT").await.unwrap();
@@ -142,8 +142,8 @@ fn a_connection_that_was_handed_over_is_closed_with_its_primary() {
     });
 }
 
-// CA-5: the list comes from the cluster, changes while connections are open and drops none of them, stays in force
-// without a control node and through a restart, and is removed with the balancer.
+// CA-5: the list comes from the cluster and can change without dropping open connections. It stays in effect without a
+// control node and across a restart, and it is removed together with the balancer.
 #[test]
 fn a_nodes_balancer_works_by_the_clusters_list_with_and_without_the_cluster() {
     run(|| async {
@@ -155,7 +155,7 @@ fn a_nodes_balancer_works_by_the_clusters_list_with_and_without_the_cluster() {
         let mut writer = places.connect(false).await.expect("the write port routes to db-0");
         let mut reader = places.connect(true).await.expect("the read port routes to a follower");
 
-        // Longer, then shorter: what is open stays.
+        // Open connections survive when the list grows and then shrinks.
         places.list(5).await;
         places.settled(0, 4, seconds(10)).await;
         places.list(2).await;
@@ -164,7 +164,7 @@ fn a_nodes_balancer_works_by_the_clusters_list_with_and_without_the_cluster() {
         places.list(4).await;
         places.settled(0, 3, seconds(10)).await;
 
-        // Without a control node it goes on, and follows a failover.
+        // Without a control node, the balancer keeps running and follows a failover.
         places.world.crash(AMS);
         sleep(seconds(40)).await;
         places.databases.fail_over(1);
@@ -173,7 +173,7 @@ fn a_nodes_balancer_works_by_the_clusters_list_with_and_without_the_cluster() {
         let mut writer = places.connect(false).await.expect("the write port routes to db-1");
         assert_eq!(writer.epoch, 2);
 
-        // Restarted without a control node, it works by the last snapshot.
+        // After a restart without a control node, the balancer uses the last snapshot.
         places.world.crash(WEB);
         places.world.start(WEB).await.unwrap();
         places.settled(1, 2, seconds(10)).await;
@@ -186,7 +186,7 @@ fn a_nodes_balancer_works_by_the_clusters_list_with_and_without_the_cluster() {
         places.settled(1, 3, seconds(20)).await;
         assert!(writer.is_open().await, "a change of the list drops nothing");
 
-        // Removed, it stops; added again, it restarts.
+        // The balancer stops when it is removed, and starts when it is added again.
         places.world.propose(Action::BalancerRemove { name: orders() }).await.unwrap();
         until("its end", seconds(10), || places.balancer().is_none()).await;
         assert!(!writer.is_open().await && places.connect(false).await.is_none());
@@ -196,7 +196,7 @@ fn a_nodes_balancer_works_by_the_clusters_list_with_and_without_the_cluster() {
     });
 }
 
-// The host has the balancer's file, so the advice to write that file would be wrong.
+// The host has the balancer's configuration file, so a hint to create that file would be wrong.
 #[test]
 fn a_configured_balancer_that_does_not_start_is_not_called_unconfigured() {
     run(|| async {
@@ -225,8 +225,8 @@ fn a_configured_balancer_that_does_not_start_is_not_called_unconfigured() {
     });
 }
 
-// The newest primary is lost with all that followed it. A balancer that starts afterwards has never seen it, and knows from
-// the other one that the old primary must get no writes.
+// The newest primary is lost together with all its followers. A balancer that starts afterwards has never seen that
+// primary, but learns from the other balancer that the old primary must not receive writes.
 #[test]
 fn a_balancer_knows_the_epochs_that_another_one_has_seen() {
     run(|| async {
@@ -259,7 +259,7 @@ fn a_balancer_knows_the_epochs_that_another_one_has_seen() {
     });
 }
 
-// A link requires the header on connections from trusted machines and removes it, and forwards all that others send
+// A link requires and strips the PROXY header on connections from trusted hosts. Data from all other hosts is forwarded
 // unchanged.
 #[test]
 fn a_link_takes_proxy_headers_from_trusted_machines_alone() {

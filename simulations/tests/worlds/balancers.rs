@@ -1,21 +1,22 @@
-//! Worlds of database balancers: two of them, five nodes, failovers and isolated old primaries, seed by seed.
+//! Runs the database balancer simulation over many seeds, with two balancers, five database nodes, failovers and
+//! isolated old primaries.
 
 use postroad_cluster::balancer::database::settings::Settings;
 use postroad_simulations::balancer::{Outcomes, run};
 
-/// Runs a world; `RUST_LOG` shows what happens in it.
+/// Runs one simulation. Set `RUST_LOG` to see what happens in it.
 fn world(seed: u64, settings: Settings) -> Outcomes {
     let filter = tracing_subscriber::EnvFilter::from_default_env();
-    // Another test of this process may have been first.
+    // Another test in this process may already have installed the subscriber.
     let _ = tracing_subscriber::fmt().with_env_filter(filter).with_test_writer().try_init();
     run(seed, settings)
 }
 
-/// Seeds of one sweep: each is 75 virtual seconds.
+/// The number of seeds in a sweep. Each seed runs for 75 virtual seconds.
 const SEEDS: u64 = 40;
 
 // DB-48
-// DB-22 takes four tests: connections during failovers (here); the comparison; the generation; the status.
+// DB-22 is covered by four tests: connections during failovers (here); the comparison; the generation; the status.
 #[test]
 fn no_connection_is_bound_to_an_older_epoch_once_a_newer_one_was_seen() {
     let mut failovers = 0;
@@ -35,7 +36,7 @@ fn one_seed_is_one_world() {
     assert_eq!(world(7, Settings::default()), world(7, Settings::default()));
 }
 
-// The check finds what it is for.
+// Verifies that the check detects the defect that it was written for.
 #[test]
 fn a_balancer_that_closes_nothing_is_found_out() {
     let settings = Settings { close_rw_on_primary_change: false, ..Settings::default() };

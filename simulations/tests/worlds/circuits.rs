@@ -1,4 +1,4 @@
-//! Several circuits of a pair: one for each relay that takes their new connections.
+//! Tests that a pair of nodes has one circuit for each relay that takes their new connections.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -17,10 +17,10 @@ use postroad_transport::network::Network as _;
 
 use crate::support::{End, Fleet, Flow, NEAR_PORT, ended, listen, ms, receive, run, seconds, send, until, within};
 
-/// The consumer's port of a link in the other direction; the target's is the next.
+/// The consumer port of a link in the reverse direction. The target uses the next port.
 const BACK: u16 = NEAR_PORT + 10;
 
-/// The relays of the pair's circuits, in order; none while one end knows of a circuit that the other does not.
+/// The sorted relays of the pair's circuits. Empty while the two ends disagree about which circuits exist.
 fn circuit_relays(fleet: &Fleet) -> Vec<NodeId> {
     let of = |node: usize| -> BTreeMap<u64, Option<NodeId>> {
         let established = fleet.circuits(node).into_iter().filter(|it| it.connected);
@@ -50,13 +50,13 @@ async fn go_on(flows: &mut [Flow]) {
     }
 }
 
-// The closest relays take new connections, each on a circuit of its own; a flow is carried by the relay
-// that admitted it. When one dies its circuit moves as a whole, and another relay takes new connections.
+// The closest relays take new connections, each on its own circuit, and a flow is carried by the relay that admitted
+// it. When a relay dies, its whole circuit moves and another relay takes new connections.
 #[test]
 fn each_relay_that_takes_new_connections_has_a_circuit() {
     run(|| async {
         let mut fleet = Fleet::new(110, PathCondition::default(), 2).await;
-        // One that was opened before all relays were known closes after a minute.
+        // A circuit that was opened before all relays were known closes after a minute.
         until("each has one", seconds(70), || circuit_relays(&fleet) == fleet.assigned_relays()).await;
         assert_eq!(fleet.assigned_relays().len(), usize::from(SPREAD_DEFAULT));
         let before = admitted(&fleet);
@@ -96,9 +96,10 @@ fn each_relay_that_takes_new_connections_has_a_circuit() {
     });
 }
 
-// A link's spread sets how many relays receive its new connections. A larger one counts within seconds, and
-// a smaller one after 30 s, when the open flows follow it. Of several links of a pair the largest counts.
-// RP-10, with `a_link_has_a_spread_within_its_bounds` and `the_largest_spread_of_its_links_counts_for_the_pair`.
+// A link's spread sets how many relays receive its new connections. An increase takes effect within seconds. A decrease
+// takes effect after 30 s, when the open flows move. If a pair has several links, the largest spread applies.
+// RP-10, together with `a_link_has_a_spread_within_its_bounds` and
+// `the_largest_spread_of_its_links_counts_for_the_pair`.
 #[test]
 fn a_link_says_over_how_many_relays_it_is_spread() {
     run(|| async {
@@ -134,8 +135,8 @@ fn a_link_says_over_how_many_relays_it_is_spread() {
     });
 }
 
-// A drain moves each circuit of the relay, none of whose flows notices. What is surplus then closes after 60 s
-// without a flow, at both ends; one circuit stays. Back in service, the relay gets a circuit again.
+// A drain moves each of the relay's circuits without affecting their flows. Surplus circuits then close at both ends
+// after 60 s without a flow, and one circuit remains. When the relay is back in service, it gets a circuit again.
 #[test]
 fn a_surplus_circuit_closes_after_a_minute_without_a_flow() {
     run(|| async {
@@ -172,8 +173,8 @@ fn a_surplus_circuit_closes_after_a_minute_without_a_flow() {
     });
 }
 
-// A relay that refuses is passed over at once: the target confirms that it has not connected, and the flow opens
-// on another circuit, once. What the application sent meanwhile arrives, once and whole.
+// A relay that rejects a flow is skipped immediately. The target confirms that it has not connected, and the flow opens
+// exactly once on another circuit. Data that the application sent in the meantime arrives intact and exactly once.
 #[test]
 fn a_refused_flow_opens_on_another_circuit_once() {
     run(|| async {
@@ -195,15 +196,15 @@ fn a_refused_flow_opens_on_another_circuit_once() {
             assert!(second.is_err(), "it was connected twice");
             send(&mut *far.write, number, 0, 100).await.unwrap();
             assert_eq!(receive(&mut *near.read, number, 0, 100).await, Ok(()));
-            // The circuit of the relay that refuses has the fewest flows, so that it is tried first each time.
+            // This keeps the fewest flows on the rejecting relay's circuit, so that it is tried first each time.
             held.push((near, far));
         }
     });
 }
 
-// A relay that refuses and is the only one is asked by one tunnel a second, however many come; those
-// wait, and all of them open as soon as it admits. What waits for too long ends with the relay's reason.
-// RP-21, with `a_refusing_relay_is_tried_last_for_longer_each_time` and
+// If the only relay rejects tunnels, it is retried with one tunnel per second regardless of how many are waiting. All
+// of them open as soon as the relay admits again. A tunnel that waits too long fails with the relay's reason.
+// RP-21, together with `a_refusing_relay_is_tried_last_for_longer_each_time` and
 // `a_relay_that_is_short_of_anything_keeps_its_flows_and_new_ones_open_elsewhere`.
 #[test]
 fn the_only_relay_is_asked_at_a_limited_rate() {
@@ -252,8 +253,8 @@ fn the_only_relay_is_asked_at_a_limited_rate() {
     });
 }
 
-// A flow that the other end opens while a circuit is being closed is refused before anything is connected, and opens on
-// another circuit, once.
+// If the other end opens a flow on a circuit that is closing, the flow is rejected before anything is connected, and
+// opens exactly once on another circuit.
 #[test]
 fn a_flow_that_meets_a_closing_circuit_opens_on_another() {
     run(|| async {
@@ -266,7 +267,7 @@ fn a_flow_that_meets_a_closing_circuit_opens_on_another() {
         fleet.world.propose(Action::RelayDrain { relay: drained, draining: true }).await.unwrap();
         let surplus = || fleet.pair().is_some_and(|pair| pair.circuits.values().any(|known| known.surplus));
         until("a circuit is surplus", seconds(20), surplus).await;
-        // The notice that it is closing takes 200 ms to the other end, and so does what that end opens meanwhile.
+        // The close notice takes 200 ms to reach the other end, and flows opened in the meantime take as long.
         tokio::time::sleep(CIRCUIT_IDLE_TIMEOUT.saturating_sub(ms(60))).await;
         assert_eq!(fleet.circuits(db).len(), 2);
         let host = &fleet.world.hosts[db];

@@ -1,4 +1,5 @@
-//! A relay whose host answers packets with "port unreachable" is left at once, and forged answers do no harm.
+//! Tests that nodes immediately leave a relay whose host returns ICMP "port unreachable", and that forged errors are
+//! harmless.
 
 use std::{
     net::SocketAddr,
@@ -10,7 +11,7 @@ use postroad_transport::packet::{self, Header, PacketType};
 
 use crate::support::{Fleet, ms, run, seconds, until_slowly};
 
-// With four deaths among three relays, one dies again after its return.
+// With four crashes among three relays, one relay crashes again after it has returned.
 #[test]
 fn a_killed_relay_is_left_sooner_where_icmp_gets_through() {
     for (icmp, expected) in [(true, ms(0)..ms(25)), (false, ms(45)..ms(100))] {
@@ -55,7 +56,7 @@ fn a_forged_error_needs_a_token_and_works_once() {
                 if is_guessed {
                     packet::replace_token(&mut datagram.bytes, 7);
                 }
-                // A closed port sends the error for the attacker.
+                // Make a closed port send the error on the attacker's behalf.
                 fleet.world.fabric.inject(Datagram { to: SocketAddr::new(datagram.to.ip(), 9), ..datagram });
                 assert!(flow.busy(ms(200)).await < ms(25), "{name}");
             }

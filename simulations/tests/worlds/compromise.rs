@@ -1,5 +1,5 @@
-//! The table in docs/security.md, one test for each row: what the holder of a key can do, what the cluster refuses, and
-//! the command that ends it. The keys are those of the world's own nodes.
+//! One test for each row of the table in docs/security.md. Each checks what the holder of a stolen key can do, what the
+//! cluster rejects, and which command ends the access. The keys belong to the simulation's own nodes.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -31,7 +31,7 @@ use crate::{
 
 const SQL: LinkId = LinkId(1);
 
-/// How soon a removal has to take effect.
+/// The deadline for a removal to take effect.
 const REVOKED_WITHIN: Duration = seconds(90);
 
 fn name(text: &str) -> Name {
@@ -50,7 +50,7 @@ async fn ask(world: &World, index: usize, request: ControlRequest) -> ControlRes
     connection.call_at(control.level(), &request, CALL_TIMEOUT).await.unwrap()
 }
 
-/// Has a node that is no control node try to remove the link.
+/// Asserts that a node that is not a control node cannot remove the link or the control node.
 async fn cannot_change_the_cluster(world: &World, index: usize) {
     let node = world.hosts[index].node.as_ref().unwrap().context();
     for action in [Action::LinkRemove { link: SQL }, Action::NodeRemoveForced { node: world.hosts[AMS].id.unwrap() }] {
@@ -65,8 +65,8 @@ async fn remove_by_force(world: &World, index: usize) {
     state(world);
 }
 
-/// The target and the relay that carries the flow are both cut off from the control node, and so hear of the removal
-/// only from other nodes.
+/// The target and the relay that carries the flow are both cut off from the control node, so they can only learn of the
+/// removal from other nodes.
 #[test]
 fn a_plain_node_uses_its_own_links_until_it_is_removed() {
     run(|| async {
@@ -139,7 +139,7 @@ fn a_plain_node_reads_only_the_secrets_that_its_removal_lists() {
     });
 }
 
-/// What a relay can read and alter is in `hostile_relay.rs`.
+/// `hostile_relay.rs` tests what a relay can read and alter.
 #[test]
 fn a_relay_carries_and_votes_until_it_is_removed() {
     run(|| async {
@@ -181,7 +181,7 @@ fn a_control_node_changes_the_cluster_within_each_nodes_own_limits_until_it_is_r
         set_secret(&fleet.world, "password").await;
         let token = fleet.world.token(Role::Node, Duration::from_hours(1)).await.unwrap();
 
-        // It adds a link to a port that the target's own configuration does not allow.
+        // The stolen node adds a link to a port that the target's own configuration does not allow.
         let closed = listen(&fleet.world, db, 22);
         let mut link = state(&fleet.world).links[&SQL].spec.clone();
         (link.consumers, link.target_address) =
@@ -193,7 +193,7 @@ fn a_control_node_changes_the_cluster_within_each_nodes_own_limits_until_it_is_r
         assert_eq!(within("it is refused", seconds(10), ended(&mut *near.read)).await, End::Reset);
         assert!(tokio::time::timeout(seconds(1), closed.accept()).await.is_err(), "the target was reached");
         fleet.open().await.echo().await;
-        // It has every secret's key, and cannot approve the keys of another control node.
+        // The stolen node has the key of every secret, but cannot approve the keys of another control node.
         assert_eq!(fleet.node(stolen).context().keyring.ids(), fleet.node(AMS).context().keyring.ids());
         let issuer = state(&fleet.world).issuers[&fleet.id(stolen)].clone();
         let trust = fleet.node(web).context().credentials.trust.current();
@@ -257,7 +257,7 @@ fn a_backup_reveals_the_secrets_of_its_time_and_gives_no_rights() {
         secrets::set(control, &name("password"), &SecretValue::new(b"another".to_vec())).await.unwrap();
         assert_eq!(open(&fleet.world), None);
 
-        // Nodes refuse what another authority signs, and an ordinary restore refuses that authority.
+        // Nodes reject anything that another authority signs, and an ordinary restore rejects that authority.
         let (wall, entropy) = (fleet.node(AMS).context().wall(), SimEntropy::new(1));
         let foreign = Authority::create(&name("harbour"), &entropy, wall).unwrap();
         let (node, public) = (backup.state.restoring_node(wall), SigningKey::generate(&entropy).public());
@@ -278,7 +278,7 @@ fn the_authority_makes_a_control_node_that_every_node_follows() {
         let mut fleet = Fleet::new(727, PathCondition::default(), 1).await;
         let backup = fleet.world.backup().await.unwrap();
         let thief = fleet.world.add(HostPlan { name: "dus", role: Role::Control });
-        // The real control node runs, and the others can no longer reach it.
+        // The real control node is still running, but the others can no longer reach it.
         for index in [thief, fleet.relays[1], fleet.web, fleet.db] {
             fleet.cut_both(index, AMS, true);
         }

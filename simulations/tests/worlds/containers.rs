@@ -1,4 +1,4 @@
-//! Containers on whole nodes, with the real driver on engines that hang, lose answers and start late.
+//! Tests containers on complete nodes, using the real driver with engines that hang, lose responses and start late.
 
 use std::{future::Future, time::Duration};
 
@@ -41,7 +41,7 @@ mod reloads;
 mod services;
 mod stops;
 
-/// The hosts after the three relays: the client's, and those with engines.
+/// The hosts that follow the three relays: the client's host, and the two hosts with engines.
 const EDGE: usize = 3;
 const A: usize = 4;
 const B: usize = 5;
@@ -108,7 +108,7 @@ fn assert_sound(world: &World) {
     assert_eq!((world.engines.doubles(), world.engines.unprepared_starts()), (vec![], vec![]));
 }
 
-/// Waits for a condition, and shows the workload if it does not come.
+/// Waits for a condition, and prints the workload's state on timeout.
 async fn expect(world: &World, what: &str, limit: u64, mut is: impl FnMut() -> bool) -> Duration {
     let waited = timeout(seconds(limit), until(what, seconds(limit + 1), &mut is)).await;
     waited.unwrap_or_else(|_| {
@@ -123,13 +123,13 @@ async fn runs_only(world: &World, index: usize, version: &str, limit: u64) -> Du
     expect(world, &what, limit, || replicas(world) == [(host(index), version.to_owned())]).await
 }
 
-/// Waits until the rollout of a revision has ended in a state.
+/// Waits until the rollout of `revision` has finished in `state`.
 async fn settles(world: &World, state: RolloutState, revision: u32) {
     let has_ended = || record(world).history.rollout().is_some_and(|it| (it.state, it.revision) == (state, revision));
     expect(world, &format!("revision {revision} is {state:?}"), 120, has_ended).await;
 }
 
-/// Sets another program, which keeps the definition.
+/// Changes the workload's program but keeps its definition.
 async fn set(world: &World, mut program: ProgramSpec) {
     let known = record(world);
     program.containers.as_mut().unwrap().definition = known.spec.program.definition();
@@ -142,7 +142,7 @@ async fn lost_during(world: &World, work: impl Future<Output = ()>) -> Vec<Optio
 }
 
 // AV-50: the standby has the images, so a takeover needs neither the registry nor a control node.
-// AV-5 takes two tests: images that are there beforehand (here); the pin.
+// AV-5 is covered by two tests: images that are pulled in advance (here); the pin.
 #[test]
 fn av5_containers_of_each_kind_fail_over_without_registry_and_control_plane() {
     for kind in KINDS {
@@ -161,7 +161,7 @@ fn av5_containers_of_each_kind_fail_over_without_registry_and_control_plane() {
     }
 }
 
-// The keeper needs no engine.
+// The keeper does not depend on the engine.
 #[test]
 fn a_cut_off_container_is_gone_before_the_next_starts_while_its_engine_hangs() {
     run(|| async {

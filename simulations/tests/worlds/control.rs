@@ -1,4 +1,4 @@
-//! Without the control plane: what goes on, what is refused and how, and how long a policy stays valid.
+//! Tests a control plane outage: what keeps working, what is rejected and how, and how long a policy stays valid.
 
 use std::time::Duration;
 
@@ -13,9 +13,9 @@ use tokio::time::Instant;
 
 use crate::support::{AMS, End, Fleet, NEAR_PORT, ended, ms, run, seconds, send, until, within};
 
-// Every control node is stopped, then relays are killed and restarted: flows go on, new ones of
-// the existing link open, also when only a relay is there that started without control plane, by its stored policy.
-// Nobody joins meanwhile, and the joiner learns why.
+// All control nodes are stopped, and then relays are killed and restarted. Open flows continue and new flows of the
+// existing link open, even if the only relay left started from its stored policy without the control plane. No host can
+// join in the meantime, and the joining host is told why.
 #[test]
 fn flows_old_and_new_need_no_control_plane() {
     run(|| async {
@@ -59,8 +59,8 @@ fn flows_old_and_new_need_no_control_plane() {
     });
 }
 
-// A control node that is left alone, whether it led or followed, refuses a change at once with a clear error as
-// soon as it has been alone for as long as an election takes, and accepts it when the others are back.
+// A control node that has lost quorum, whether leader or follower, rejects changes immediately with a clear error once
+// it has been alone for the duration of an election. It accepts them again when the others are back.
 #[test]
 fn without_a_majority_a_change_is_refused_clearly() {
     for left in [0, 1] {
@@ -70,7 +70,7 @@ fn without_a_majority_a_change_is_refused_clearly() {
                 world.add(HostPlan { name, role: Role::Control });
             }
             world.init_cluster(0).await.unwrap();
-            // Nobody else has to answer the only voter, however long it was idle.
+            // A sole voter does not need a response from anyone, however long it has been idle.
             tokio::time::sleep(seconds(20)).await;
             for index in [1, 2] {
                 world.join(index).await.unwrap();
@@ -101,8 +101,9 @@ async fn refused_at_once(world: &World) {
     assert!(refused.contains("no control node has led with a majority for"), "{refused}");
 }
 
-// A join whose first seed is cut off from the other control nodes goes on to the next one: the first cannot decide, which
-// says nothing about the join. It is asked while it still believes in its leader, and when it knows that it has none.
+// If the first seed address is cut off from the other control nodes, a join continues with the next one, because an
+// inability to decide is not a rejection. The seed is contacted both while it still assumes that it has a leader and
+// after it knows that it has none.
 #[test]
 fn a_join_passes_over_a_seed_that_is_cut_off_from_the_majority() {
     for cut_for in [ms(100), seconds(20)] {
@@ -132,7 +133,8 @@ fn a_join_passes_over_a_seed_that_is_cut_off_from_the_majority() {
     }
 }
 
-// The endpoint's grant arrives before the policy that covers it: the relay waits for that instead of refusing.
+// If the endpoint's grant arrives before the policy that covers it, the relay waits for the policy instead of
+// rejecting.
 #[test]
 fn a_grant_may_come_before_its_policy() {
     run(|| async {
@@ -153,30 +155,30 @@ fn a_grant_may_come_before_its_policy() {
         );
         assert!(session(&fleet).refused.is_empty(), "it waits");
         fleet.cut_both(AMS, fra, false);
-        // Well before the relay would refuse what has waited for 10 s.
+        // This is well before the relay would reject a request that has waited for 10 s.
         until("it is registered", seconds(6), || fleet.service(fra).registrations.contains_key(&link)).await;
         assert_eq!(fleet.service(fra).counters.refused.get("POLICY_MISMATCH"), None);
     });
 }
 
-/// Every host is suspended for the same time: the world needs none for it.
+/// Suspends every host for the same duration, which takes no simulation time.
 pub(crate) fn pass(fleet: &Fleet, time: Duration) {
     for host in &fleet.world.hosts {
         host.clock.suspend(time);
     }
 }
 
-/// A new connection to the link is reset in the end.
+/// Asserts that a new connection to the link is eventually reset.
 pub(crate) async fn is_refused(fleet: &Fleet) {
     let mut near = fleet.connect(NEAR_PORT).await;
     send(&mut *near.write, 1, 0, 10).await.unwrap();
     assert_eq!(within("the refusal", seconds(70), ended(&mut *near.read)).await, End::Reset);
 }
 
-// A lease of 72 h without control plane: the relay restarts from its disk after 70 h, still
-// admits after 71 h and to the second, and no more after it. Open flows live on past 73 h. At 80 h the control node is
-// back, and nothing needs a restart.
-// RP-25, with `settings_stay_in_bounds_and_defaults_are_not_kept`.
+// The policy lease lasts 72 h without the control plane. The relay restarts from disk after 70 h, still admits after 71
+// h and up to the last second, and stops admitting after that. Open flows survive past 73 h. At 80 h the control node
+// returns, and nothing has to be restarted.
+// RP-25, together with `settings_stay_in_bounds_and_defaults_are_not_kept`.
 #[test]
 fn a_lease_holds_for_72_hours_and_not_longer() {
     run(|| async {
@@ -187,7 +189,7 @@ fn a_lease_holds_for_72_hours_and_not_longer() {
         within("the flow goes on", seconds(2), flow.echo()).await;
         let ends = fleet.status(fra).renewals.lease_ends.expect("the relay has a policy");
         let left = |fleet: &Fleet| ends.since(fleet.world.hosts[fra].clock.wall());
-        // Its clock and the control node's may be a second apart.
+        // The clocks of the relay and the control node may differ by a second.
         let (min, max) = (Duration::from_hours(71), Duration::from_hours(72) + seconds(2));
         assert!(left(&fleet) > min && left(&fleet) < max, "{:?}", left(&fleet));
 
@@ -199,7 +201,7 @@ fn a_lease_holds_for_72_hours_and_not_longer() {
         within("the flow goes on", seconds(5), flow.echo()).await;
         fleet.open().await.echo().await;
 
-        // 15 s before the end, with the sessions back that the relay dropped for their long silence.
+        // Advance to 15 s before expiry, and wait for the sessions that the relay dropped as unresponsive.
         pass(&fleet, left(&fleet).saturating_sub(seconds(15)));
         tokio::time::sleep(seconds(1)).await;
         until("the relay is back", seconds(10), || fleet.session_is_up(fleet.web, fra)).await;

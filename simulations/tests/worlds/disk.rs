@@ -1,4 +1,5 @@
-//! The store on the simulated disk: what was acknowledged outlives power failing at every point of every commit.
+//! Tests the store on the simulated disk. Acknowledged writes must survive a power failure at every point of every
+//! commit.
 
 use std::{
     collections::BTreeMap,
@@ -13,7 +14,7 @@ use postroad_simulations::disk::{Failure, SimDisk};
 use postroad_store::{Databases, Done, KeyWrite, LogStore, NodeStore, StateStore, StoreError, Table, WriteMode};
 use rand::{RngExt, SeedableRng, rngs::StdRng};
 
-/// The log as a model: entries, vote and purge, but not the committed index, which may lag.
+/// A model of the log with its entries, vote and purge point. The committed index is omitted because it may lag.
 #[derive(Clone, Debug, Default, PartialEq)]
 struct Log {
     entries: BTreeMap<u64, Vec<u8>>,
@@ -40,14 +41,14 @@ impl<T: Clone + Debug + PartialEq> History<T> {
         self.states.last().unwrap()
     }
 
-    /// The next state, and the `done` of the call that leads to it.
+    /// Records the next state, and returns the `done` callback for the call that leads to it.
     fn push(&mut self, state: T) -> Done {
         let number = self.states.len();
         self.states.push(state);
         let acknowledged = Arc::clone(&self.acknowledged);
         Box::new(move |result| {
             if result.is_ok() {
-                // Acknowledgements come in order: each covers all before it.
+                // Acknowledgements arrive in order, and each one covers all earlier calls.
                 assert_eq!(acknowledged.swap(number, Ordering::SeqCst) + 1, number);
             }
         })
@@ -82,7 +83,7 @@ impl Histories {
         }
     }
 
-    /// Opens the disk, compares everything, and begins new histories with what was found.
+    /// Opens the disk, checks all databases, and starts new histories from their contents.
     fn check(&mut self, disk: &SimDisk, context: &str) {
         let databases = Databases::open(disk, WriteMode::Inline).unwrap_or_else(|error| panic!("{context}: {error}"));
         let (log, state, node) =
@@ -113,7 +114,7 @@ fn bytes(generator: &mut StdRng, len_max: usize) -> Vec<u8> {
     (0..len).map(|_| generator.random()).collect()
 }
 
-/// One call of the log, drawn.
+/// Makes one random call on the log.
 fn step_log(log: &LogStore, history: &mut History<Log>, generator: &mut StdRng) -> Result<(), StoreError> {
     let mut next = history.newest().clone();
     let lowest = next.purged.as_ref().map_or(0, |(index, _)| index + 1);
@@ -137,7 +138,7 @@ fn step_log(log: &LogStore, history: &mut History<Log>, generator: &mut StdRng) 
             log.purge_through(through, marker, history.push(next))
         }
         _ => {
-            // Mostly small entries, at times some that need pages of their own and make the file grow.
+            // Most entries are small. Some need their own pages and make the file grow.
             let len_max = if generator.random_bool(0.2) { 20_000 } else { 200 };
             let count = generator.random_range(1..6);
             let entries: Vec<(u64, Vec<u8>)> =
@@ -172,7 +173,7 @@ fn step_node(node: &NodeStore, history: &mut History<Rows>, generator: &mut StdR
     node.write_then(puts, history.push(next))
 }
 
-/// One life of a node: opens the disk and makes up to `steps` calls, until one fails.
+/// Simulates one run of a node: opens the disk and makes up to `steps` calls, stopping at the first failure.
 fn live(
     disk: &SimDisk,
     writing: WriteMode,
@@ -197,7 +198,7 @@ fn live(
 
 const STEPS: usize = 14;
 
-/// A run with power failing in operation `point`, then a second life on what is left, with more failures.
+/// Cuts the power during operation `point`, and then restarts on the remaining data with further failures.
 fn crash_at(seed: u64, point: u64) {
     let disk = SimDisk::new();
     let mut random = StdRng::seed_from_u64(seed ^ (point << 32));
@@ -205,7 +206,7 @@ fn crash_at(seed: u64, point: u64) {
     disk.stop_at(Some(point));
     let _ = live(&disk, WriteMode::Inline, STEPS, &mut histories, &mut StdRng::seed_from_u64(seed));
     disk.crash(&mut random);
-    // Recovery itself is cut short, too, once or twice.
+    // Recovery itself is also interrupted, up to two times.
     for _ in 0..random.random_range(0..3) {
         let disk = disk.restarted();
         disk.stop_at(Some(random.random_range(1..30)));
@@ -213,7 +214,7 @@ fn crash_at(seed: u64, point: u64) {
         disk.crash(&mut random);
     }
     histories.check(&disk.restarted(), &format!("seed {seed}, power failed in operation {point}"));
-    // And what is left is a store like any other.
+    // The recovered store must work like any other.
     disk.stop_at(Some(random.random_range(1..200)));
     let _ = live(&disk.restarted(), WriteMode::Inline, STEPS, &mut histories, &mut random);
     disk.crash(&mut random);
@@ -277,14 +278,14 @@ fn a_failing_disk_closes_the_store_and_acknowledges_nothing_more() {
                 step_log(log, &mut histories.log, &mut generator).unwrap();
             }
             disk.fail(Some(failure));
-            // Large enough to make the file grow, so that a full disk shows.
+            // The entry is large enough to make the file grow, so that a full disk is detected.
             let end = log.last().unwrap().map_or(1_000, |(index, _)| index + 1);
             let mut next = histories.log.newest().clone();
             next.entries.insert(end, vec![7; 1 << 20]);
             let error = log.append(vec![(end, vec![7; 1 << 20])], histories.log.push(next)).unwrap_err();
             assert_eq!(error.code().as_str(), "STORE_DISK_FAILED", "{failure:?}: {error}");
             assert!(error.to_string().starts_with("log.redb: tried to "), "{error}");
-            // The disk is healthy again, but nobody knows what is on it: nothing is tried before the next start.
+            // The disk is healthy again, but its contents are unknown, so no write is attempted until the next start.
             disk.fail(None);
             let writes = disk.counts().operations;
             let refused =
@@ -298,7 +299,7 @@ fn a_failing_disk_closes_the_store_and_acknowledges_nothing_more() {
             refused(log.last().map(drop));
             refused(log.vote().map(drop));
             assert_eq!(disk.counts().operations, writes);
-            // The other databases have failures of their own.
+            // The other databases fail independently.
             databases.node.write(vec![]).unwrap();
             drop(databases);
             disk.crash(&mut generator);
@@ -315,7 +316,7 @@ fn reads_that_fail_close_the_store() {
     drop(databases);
     let databases = Databases::open(&disk, WriteMode::Inline).unwrap();
     disk.crash(&mut StdRng::seed_from_u64(1));
-    // An incarnation that crashed reads and writes nothing of the next one's.
+    // A crashed incarnation cannot read or write the data of the next one.
     let error = databases.node.write(vec![KeyWrite { table: Table::Setting, key: vec![1], value: None }]).unwrap_err();
     assert!(error.to_string().contains("this incarnation of the node has crashed"), "{error}");
     let next = Databases::open(&disk.restarted(), WriteMode::Inline).unwrap();
@@ -347,7 +348,7 @@ fn one_seed_writes_the_same_bytes_in_the_same_order() {
     assert_ne!(run(1).digest, run(2).digest);
 }
 
-/// A disk whose three files hold something, and what that is.
+/// A disk whose three files contain data, and the expected contents.
 fn filled() -> (SimDisk, Log, Snapshot, Rows) {
     let disk = SimDisk::new();
     let mut histories = Histories::new();
@@ -378,7 +379,7 @@ fn damage_is_reported_and_never_read_as_an_older_state() {
                 let end = (at + random.random_range(1..9_000)).min(bytes.len());
                 bytes[at..end].iter_mut().for_each(|byte| *byte = random.random());
             }
-            // The headers of ours and of redb.
+            // Corrupt our header or redb's.
             _ => {
                 let at = random.random_range(0..32) + 4_096 * (at % 2);
                 bytes[at] = random.random();
@@ -390,13 +391,13 @@ fn damage_is_reported_and_never_read_as_an_older_state() {
                 assert!(error.to_string().starts_with(name), "{error}");
                 reported += 1;
             }
-            // The damage is where nothing is stored.
+            // The corruption hit unused space.
             Ok(databases) => {
                 let found = (read_log(&databases.log), databases.state.snapshot().unwrap(), read_node(&databases.node));
                 assert!(found == (log.clone(), state.clone(), node.clone()), "round {round} in {name}");
             }
         }
-        // The other files may have been written by the open; only their content matters.
+        // Opening may have written to the other files, but only their contents matter.
         disk.overwrite(name, whole);
     }
     assert!(reported > 250, "{reported} reported");

@@ -1,4 +1,4 @@
-//! A dead host leaves the records that the operator's command sets, also if it was the leader.
+//! Tests that a dead host is removed from the DNS records that the operator's command sets, even if it was the leader.
 
 use std::{
     collections::BTreeSet,

@@ -1,5 +1,5 @@
-//! Drains: flows move without a gap, nothing new comes, and the drain state of the cluster survives restarts and
-//! partitions.
+//! Tests relay drains. Flows move without interruption, no new flows are assigned, and the drain state survives
+//! restarts and partitions.
 
 use std::time::Duration;
 
@@ -15,7 +15,7 @@ use crate::support::{
     AMS, End, Fleet, Flow, NEAR_PORT, ended, half_close, ms, receive_some, run, seconds, send_some, until, within,
 };
 
-/// A fleet whose remote relay carries: the control node's own is farther.
+/// A fleet whose flows use the remote relay, because the control node's own relay is farther away.
 async fn fleet(seed: u64, relays: usize) -> (Fleet, usize) {
     let fleet = Fleet::new(seed, PathCondition::default(), relays).await;
     for index in [fleet.web, fleet.db] {
@@ -35,7 +35,7 @@ impl Fleet {
         self.world.propose(Action::RelayDrain { relay: self.id(relay), draining }).await.unwrap();
     }
 
-    /// How the leader sees a relay.
+    /// The leader's view of a relay.
     fn relay(&self, relay: usize) -> Relay {
         let list = self.fleet_status().relays.list;
         list.into_iter().find(|it| it.id == self.id(relay)).expect("the relay is known")
@@ -46,8 +46,8 @@ impl Fleet {
     }
 }
 
-/// Sends 16 MB a second and returns the longest time without data. A network without a limit would carry more the longer it
-/// lasts.
+/// Sends 16 MB per second and returns the longest time without data. The rate is capped because an unlimited network
+/// would carry more data the longer the test runs.
 async fn bulk(flow: &mut Flow, for_: Duration) -> Duration {
     let end = Instant::now() + for_;
     let (mut sent, mut got, mut gap) = (8, 8, Duration::ZERO);
@@ -72,7 +72,7 @@ async fn bulk(flow: &mut Flow, for_: Duration) -> Duration {
     gap
 }
 
-// A drain of nothing is over within 2 s.
+// Draining a relay without flows finishes within 2 s.
 #[test]
 fn a_drain_with_nothing_to_drain_is_over_at_once() {
     run(|| async {
@@ -89,7 +89,7 @@ fn a_drain_with_nothing_to_drain_is_over_at_once() {
     });
 }
 
-// A member's certificate is no permission to administer, not even its own relay.
+// A member's certificate does not grant administrative rights, not even over its own relay.
 #[test]
 fn no_node_off_the_control_nodes_drains_resumes_or_disconnects_a_relay() {
     run(|| async {
@@ -110,9 +110,9 @@ fn no_node_off_the_control_nodes_drains_resumes_or_disconnects_a_relay() {
     });
 }
 
-// 100 idle flows move, and from the first moment on nothing new is assigned.
-// RP-40, with `the_limit_of_ten_minutes_cuts_what_could_not_move`, `what_cannot_move_is_disconnected_in_the_end` and
-// `only_an_administrator_drains_resumes_or_disconnects_a_relay`.
+// 100 idle flows move, and no new flow is assigned once the drain has started.
+// RP-40, together with `the_limit_of_ten_minutes_cuts_what_could_not_move`,
+// `what_cannot_move_is_disconnected_in_the_end` and `only_an_administrator_drains_resumes_or_disconnects_a_relay`.
 #[test]
 fn idle_flows_move_and_nothing_new_comes() {
     run(|| async {
@@ -139,7 +139,7 @@ fn idle_flows_move_and_nothing_new_comes() {
         for flow in &mut flows {
             within("every flow goes on", seconds(1), flow.echo()).await;
         }
-        // Cancelled, it takes new ones again, and carries again once it is the nearest by far.
+        // After the drain is cancelled, the relay accepts new flows, and carries traffic once it is by far the nearest.
         fleet.drain(remote, false).await;
         until("the node knows of it", seconds(1), || !fleet.node(fleet.web).relays().is_draining(fleet.id(remote)))
             .await;
@@ -150,7 +150,7 @@ fn idle_flows_move_and_nothing_new_comes() {
     });
 }
 
-// A bulk flow moves to a far relay and back with no gap over 200 ms, and so do chatty ones.
+// A bulk flow and chatty flows move to a distant relay and back, and never pause for more than 200 ms.
 #[test]
 fn a_bulk_flow_moves_without_a_gap() {
     run(|| async {
@@ -177,7 +177,7 @@ fn a_bulk_flow_moves_without_a_gap() {
     });
 }
 
-// A half-close that begins before a drain ends one direction only, whoever closes first.
+// A half-close that starts before a drain closes only one direction, whichever end closes first.
 #[test]
 fn a_half_close_survives_a_drain() {
     run(|| async {
@@ -202,8 +202,8 @@ fn a_half_close_survives_a_drain() {
     });
 }
 
-// The drain state of a relay after its restart is the cluster's, be it begun before or while the relay was away.
-// RP-41, with `from_nothing_to_bytes_through_a_link`.
+// A restarted relay takes its drain state from the cluster, whether the drain started before or during its downtime.
+// RP-41, together with `from_nothing_to_bytes_through_a_link`.
 #[test]
 fn a_restarted_relay_drains_on() {
     run(|| async {
@@ -225,7 +225,7 @@ fn a_restarted_relay_drains_on() {
             !fleet.service(remote).is_draining() && fleet.service(remote).sessions.len() >= 2
         })
         .await;
-        // What is not connected drains on reconnecting.
+        // A disconnected relay starts draining when it reconnects.
         assert_eq!(code::RELAY_NOT_CONNECTED.kind().http_status(), 409);
         fleet.crash(remote);
         until("the leader misses it", seconds(30), || fleet.relay(remote).connected == Some(false)).await;
@@ -238,8 +238,8 @@ fn a_restarted_relay_drains_on() {
     });
 }
 
-// What cannot move goes on over the draining relay until it is disconnected, and then waits like any flow
-// without a path. The nodes are cut off from the control node: they learn of the drain from the relay itself.
+// Flows that cannot move stay on the draining relay until it is disconnected, and then wait like any flow without a
+// path. The nodes are cut off from the control node, so they learn of the drain from the relay itself.
 #[test]
 fn what_cannot_move_is_disconnected_in_the_end() {
     run(|| async {
@@ -268,7 +268,7 @@ fn what_cannot_move_is_disconnected_in_the_end() {
     });
 }
 
-// What cannot move goes on for ten minutes and is cut then; the audit says what that cut.
+// Flows that cannot move continue for ten minutes and are then cut. The audit log records what was cut.
 #[test]
 fn the_limit_of_ten_minutes_cuts_what_could_not_move() {
     run(|| async {
@@ -300,8 +300,8 @@ fn the_limit_of_ten_minutes_cuts_what_could_not_move() {
     });
 }
 
-// A leader that was elected only when the ten minutes were over does not know what they cut, and the audit says
-// so, once.
+// A leader that was elected after the ten minutes had passed does not know what was cut. The audit log records that
+// exactly once.
 #[test]
 fn a_late_leader_says_that_it_has_not_seen_the_cut() {
     run(|| async {

@@ -1,4 +1,5 @@
-//! Flows: blocked readers, half-closes, targets that refuse, and paths that are gone for a while or for good.
+//! Tests flows with blocked readers, half-closes, targets that refuse connections, and temporary or permanent path
+//! loss.
 
 use postroad_cluster::limits::{FLOW_READ_BYTES, FLOW_WINDOW_BYTES};
 use postroad_simulations::network::PathCondition;
@@ -8,15 +9,15 @@ use crate::support::{
     AMS, End, FAR_PORT, Fleet, NEAR_PORT, ended, fill, half_close, ms, receive, run, seconds, send, shut, within,
 };
 
-/// What one direction of a flow may hold between two applications: the window of its stream, a read that waits for it,
-/// what was taken from the window to be written, and both ends' socket buffers of 256 KiB.
+/// The most that one direction of a flow may buffer between two applications: the stream window, a read that is waiting
+/// for the window, data taken from the window to be written, and the 256 KiB socket buffers at both ends.
 const HELD_MAX: usize = FLOW_WINDOW_BYTES as usize + 4 * FLOW_READ_BYTES + 2 * (256 << 10) + (2 << 20);
 
-/// The bytes that a flow carries one way over a slow path.
+/// The number of bytes that a flow carries in one direction over a slow path.
 const BULK: usize = 64 << 20;
 
-// Bulk data over 100 ms and 10 Mbit/s arrives whole. A receiver that reads nothing for a minute blocks the
-// sender; the flow is not closed, and what it holds is bounded.
+// Bulk data arrives intact over a path with 100 ms and 10 Mbit/s. A receiver that reads nothing for a minute blocks the
+// sender. The flow stays open, and its buffers are bounded.
 #[test]
 fn a_slow_path_carries_everything_and_an_idle_reader_blocks_the_sender() {
     run(|| async {
@@ -48,7 +49,7 @@ fn a_slow_path_carries_everything_and_an_idle_reader_blocks_the_sender() {
     });
 }
 
-// Both directions are full when the relay dies; when both ends read, everything comes, and in order.
+// Both directions are full when the relay dies. When both ends start reading, all data arrives in order.
 #[test]
 fn full_windows_in_both_directions_survive_the_relay() {
     run(|| async {
@@ -78,7 +79,7 @@ fn full_windows_in_both_directions_survive_the_relay() {
     });
 }
 
-// Whoever closes first, the other direction stays whole; so it does when the relay dies between the two ends.
+// Whichever end closes first, the other direction stays intact, even if the relay dies between the two closes.
 #[test]
 fn a_half_close_ends_one_direction_only() {
     run(|| async {
@@ -101,7 +102,7 @@ fn a_half_close_ends_one_direction_only() {
     });
 }
 
-// A target that refuses is a reset at the consumer, never an empty success; the next flow works.
+// If the target refuses the connection, the consumer sees a reset and never an empty success. The next flow works.
 #[test]
 fn a_refused_target_resets_the_application() {
     run(|| async {
@@ -116,15 +117,15 @@ fn a_refused_target_resets_the_application() {
         send(&mut *near.write, 1, 0, 100).await.unwrap();
         let mut far = within("the target accepts", seconds(2), again.accept()).await.unwrap();
         assert_eq!(receive(&mut *far.read, 1, 0, 100).await, Ok(()));
-        // Either application's reset is the other's.
+        // A reset by either application is propagated to the other.
         far.write.reset();
         assert_eq!(within("the reset", seconds(1), ended(&mut *near.read)).await, End::Reset);
     });
 }
 
-// With no relay to be reached flows wait, 60 s and no less, and then both sockets are reset, which no
-// application mistakes for a regular end.
-// RP-1, with `a_dead_relay_is_not_chosen_until_it_has_proven_itself`,
+// If no relay is reachable, flows wait for at least 60 s. Both sockets are then reset, so that no application mistakes
+// the failure for a normal close.
+// RP-1, together with `a_dead_relay_is_not_chosen_until_it_has_proven_itself`,
 // `full_windows_in_both_directions_survive_the_relay`, `connections_to_a_lost_node_wait_and_are_then_reset` and
 // `connections_turn_to_other_replicas_when_the_relays_drop_a_node`.
 #[test]
@@ -150,13 +151,13 @@ fn without_a_relay_flows_wait_a_minute_and_are_then_reset() {
             assert_eq!(end, End::Reset);
             assert!(after >= seconds(60) && after < seconds(65), "{after:?}");
         }
-        // Who connects meanwhile waits too, on the same circuit.
+        // A client that connects in the meantime also waits, on the same circuit.
         assert_eq!(late.0, End::Reset);
         assert!(late.1 >= seconds(60) && late.1 < seconds(70), "{:?}", late.1);
     });
 }
 
-// A relay that comes back within the wait is found by itself, and the flows go on where they were.
+// A relay that returns during the wait is found automatically, and the flows resume where they stopped.
 #[test]
 fn a_relay_that_comes_back_in_time_carries_the_flows_on() {
     run(|| async {
@@ -174,8 +175,8 @@ fn a_relay_that_comes_back_in_time_carries_the_flows_on() {
     });
 }
 
-// Short flows, of which a tenth vanish without an end of file (a host that is gone: the system's keepalive resets
-// the connection a minute later), leave no flow and no task behind.
+// Short flows leak neither flows nor tasks. A tenth of them vanish without an end of file, as when a host dies and TCP
+// keepalive resets the connection a minute later.
 #[test]
 fn short_flows_leave_nothing_behind() {
     run(|| async {
@@ -207,7 +208,7 @@ fn short_flows_leave_nothing_behind() {
             for index in [fleet.web, fleet.db] {
                 assert_eq!(fleet.status(index).flows.open, 0, "round {round}");
             }
-            // The first round fills what is kept for the next ones.
+            // The first round warms up the state that later rounds reuse.
             if round == 0 {
                 before = tasks();
             }

@@ -1,4 +1,4 @@
-//! A consumer follows a workload's replica without a timer while it has no connection, and is no slower for it.
+//! Tests that an idle consumer tracks a workload's replica without a timer, and that this does not slow it down.
 
 use std::time::Duration;
 
@@ -20,7 +20,7 @@ async fn wake_ups(world: &World) -> u64 {
     world.hosts[PAR].clock.wake_ups() - before
 }
 
-/// How long a connection takes that this host has to answer.
+/// Measures the latency of a connection, and asserts that `host` serves it.
 async fn answered_by(world: &World, host: usize) -> Duration {
     let began = Instant::now();
     let (mut tcp, answered) = within("an answer", seconds(2), connect(world, PAR)).await.expect("it is served");

@@ -1,4 +1,4 @@
-//! Disks that fill and empty, and a disk that is put back to an earlier state.
+//! Tests disks that fill up and are freed again, and a disk that is rolled back to an earlier state.
 
 use std::sync::{Arc, Mutex};
 
@@ -64,7 +64,7 @@ fn a_disk_that_fails_otherwise_stays_closed() {
     assert!(store.failure().is_some());
 }
 
-/// The next worker could not start, so the node would be down until there is room.
+/// The next worker could not start, so the node would be down until disk space is freed.
 #[test]
 fn a_worker_does_not_hand_over_while_its_disk_is_full() {
     run(|| async {
@@ -129,7 +129,8 @@ fn a_control_node_with_a_full_disk_stops_and_catches_up_when_it_is_started_with_
             let mut world = three_control_nodes(73).await;
             assert_eq!(world.leader(), Some(0));
             world.hosts[full].disk.fail(Some(Failure::FullToTheLastBlock));
-            // The first write after the failure may be refused, since a leader learns of it only then.
+            // The first write after the failure may be rejected, because that write is how a leader detects the
+            // failure.
             _ = world.link("first", &[1], 5_000, 2, 5_000).await;
             let has_stopped = || codes(&control_status(&world, full)).contains(&("CONTROL_STOPPED", "control"));
             until("its Raft member stops", seconds(30), has_stopped).await;
@@ -137,7 +138,7 @@ fn a_control_node_with_a_full_disk_stops_and_catches_up_when_it_is_started_with_
             let name = &world.hosts[full].name;
             let stopped = problems.iter().find(|problem| problem.code == "CONTROL_STOPPED").unwrap();
             assert!(stopped.message.contains(&format!("control node {name}")), "{stopped:?}");
-            // The others are well, so nothing may lead the operator to give them up.
+            // The other control nodes are healthy, so no hint may lead the operator to abandon them.
             assert!(problems.iter().all(|problem| !problem.hint.contains("recover")), "{problems:#?}");
             assert!(problems.iter().all(|problem| !problem.message.contains("no control node leads")), "{problems:#?}");
 

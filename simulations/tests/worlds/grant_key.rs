@@ -1,4 +1,5 @@
-//! The key that signs grants is replaced with its control node, while others are cut off and cannot learn of that.
+//! Tests rotating the grant signing key by replacing its control node, while other nodes are cut off and cannot learn
+//! of the change.
 
 use postroad_cluster::{
     command::Action,
@@ -20,8 +21,8 @@ use crate::support::{AMS, Fleet, run, seconds, until_slowly};
 const FRA: usize = 1;
 const SQL: LinkId = LinkId(1);
 
-/// Adds and promotes two more control nodes. These hosts are cut off from all of them before the promotions, and unless
-/// they `see_joins` also before the joins.
+/// Adds and promotes two more control nodes. The hosts in `cut_off` are cut off from all control nodes before the
+/// promotions, or already before the joins unless `see_joins` is set.
 async fn promote_unseen(fleet: &mut Fleet, cut_off: &[usize], see_joins: bool) -> [usize; 2] {
     let later = ["ber", "cph"].map(|name| fleet.world.add(HostPlan { name, role: Role::Control }));
     if see_joins {
@@ -58,7 +59,8 @@ fn signers(fleet: &Fleet, index: usize) -> Vec<NodeId> {
     fleet.node(index).context().snapshot().unwrap().content.issuers.keys().copied().collect()
 }
 
-// A rotation need not wait for a relay, because one that has not applied the new key admits its grants too.
+// A rotation does not have to wait for a relay, because a relay that has not applied the new key still admits its
+// grants.
 #[test]
 fn a_relay_and_a_target_that_are_cut_off_accept_the_grants_of_a_new_control_node() {
     for (is_target_cut_off, see_joins) in [(false, false), (true, false), (true, true)] {
@@ -80,13 +82,13 @@ fn a_relay_and_a_target_that_are_cut_off_accept_the_grants_of_a_new_control_node
                 |index: &usize| held_grant(&fleet, *index).signer != old && !signers(&fleet, *index).contains(&old);
             until_slowly("the grants have a new signer", seconds(90), || connected.iter().all(has_rotated)).await;
 
-            // Their local relays go with them, so only the one that is cut off can admit.
+            // Their local relays crash with them, so only the relay that is cut off can admit flows.
             for index in later {
                 fleet.crash(index);
             }
             sleep(seconds(15)).await;
             assert!(cut_off.iter().all(|index| signers(&fleet, *index) == [old]));
-            // Enough of them that some are admitted ahead of need.
+            // Open enough flows that some are admitted in advance.
             for _ in 0..20 {
                 fleet.open().await;
             }
@@ -108,7 +110,7 @@ fn signed_by(fleet: &Fleet, control: usize) -> SignedGrant {
     SignedGrant { key_signature, ..sign_grant(&keys.snapshot, fleet.id(control), &grant) }
 }
 
-/// Why `fra` refuses the consumer a tunnel for this grant, if it does.
+/// The code with which `fra` rejects the consumer's tunnel for this grant, if any.
 async fn refusal(fleet: &Fleet, grant: &SignedGrant) -> Option<Code> {
     let web = fleet.node(fleet.web).relays();
     let (session, generation) = (web.session(fleet.id(FRA)).unwrap().connection, web.link(SQL).unwrap().generation);
@@ -121,7 +123,7 @@ async fn refusal(fleet: &Fleet, grant: &SignedGrant) -> Option<Code> {
     }
 }
 
-// The authority's signature lasts longer than the right to sign, and must not bring that right back.
+// The authority's signature outlasts the right to sign, and must not restore that right.
 #[test]
 fn a_new_key_counts_only_with_the_authoritys_signature_and_until_the_relay_hears_of_its_end() {
     for see_joins in [false, true] {
@@ -135,7 +137,7 @@ fn a_new_key_counts_only_with_the_authoritys_signature_and_until_the_relay_hears
                 assert_eq!(refusal(&fleet, &SignedGrant { key_signature, ..of_stolen.clone() }).await, untrusted);
             }
 
-            // The relay hears of this from the other nodes only.
+            // The relay learns of this only from the other nodes.
             let node = fleet.id(stolen);
             demote(&fleet, node).await;
             fleet.world.propose(Action::NodeRemoveForced { node }).await.unwrap();
@@ -144,7 +146,8 @@ fn a_new_key_counts_only_with_the_authoritys_signature_and_until_the_relay_hears
             assert_eq!(signers(&fleet, FRA), [fleet.id(AMS)]);
             assert_eq!((refusal(&fleet, &of_stolen).await, refusal(&fleet, &of_lost).await), (untrusted, None));
 
-            // An earlier release's `control recover` left a lost node so: a member that may not sign, and is not revoked.
+            // In an earlier release, `control recover` left a lost node as a member that may not sign but is not
+            // revoked.
             let node = fleet.id(lost);
             demote(&fleet, node).await;
             fleet.world.propose(Action::IssuerRemove { node }).await.unwrap();

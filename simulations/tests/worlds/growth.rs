@@ -1,4 +1,4 @@
-//! Fleets that grow as their owners make them, and then lose all control nodes.
+//! Tests fleets that grow step by step, as operators build them, and then lose all control nodes.
 
 use postroad_simulations::{growth::Growth, run::run, scenario::Scenario};
 

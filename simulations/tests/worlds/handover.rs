@@ -1,4 +1,5 @@
-//! Flows outlive the workers of both their nodes: every byte arrives once and in order, or both sockets are reset.
+//! Tests that flows survive a worker handover on both of their nodes. Either every byte arrives exactly once and in
+//! order, or both sockets are reset.
 
 mod failures;
 mod peers;
@@ -18,13 +19,13 @@ use crate::support::{
     AMS, End, Fleet, Flow, NEAR_PORT, ended, fill, ms, receive, receive_some, run, seconds, send, shut, until, within,
 };
 
-/// How long a node has no worker. A real one starts in less.
+/// How long a node is without a worker. A real worker starts faster.
 const GAP: Duration = ms(100);
 
-/// The longest that a reload may hold a flow up.
+/// The longest that a reload may pause a flow.
 const PAUSE_MAX: Duration = ms(500);
 
-/// Replaces the workers of these hosts at once, and returns what each has passed on.
+/// Replaces the workers of these hosts concurrently, and returns what each one handed over.
 async fn reload(fleet: &mut Fleet, hosts: &[usize]) -> Vec<Detached> {
     let detached = fleet.world.hand_over(hosts, Stragglers::Defer).await;
     let detached = detached.into_iter().map(Result::unwrap).collect();
@@ -35,7 +36,7 @@ async fn reload(fleet: &mut Fleet, hosts: &[usize]) -> Vec<Detached> {
     detached
 }
 
-/// Sends a piece every two milliseconds, compares it at the other end, and returns the longest time in which nothing came.
+/// Sends a chunk every two milliseconds and verifies it at the other end. Returns the longest time without data.
 async fn one_way(write: &mut dyn TcpWrite, read: &mut dyn TcpRead, piece: usize, lasts: Duration) -> Duration {
     let bytes = piece * lasts.as_millis() as usize / 2;
     let sending = async {
@@ -56,7 +57,7 @@ async fn one_way(write: &mut dyn TcpWrite, read: &mut dyn TcpRead, piece: usize,
     tokio::join!(sending, receiving).1
 }
 
-/// The same in both directions, in a task, which gives the flow back.
+/// Runs [`one_way`] in both directions in a task, which returns the flow.
 fn both_ways(mut flow: Flow, piece: usize, lasts: Duration) -> JoinHandle<(Flow, Duration)> {
     tokio::spawn(async move {
         let Flow { near, far, .. } = &mut flow;
@@ -105,13 +106,13 @@ fn a_transfer_on_lanes_and_small_messages_outlive_reloads_of_either_end_and_of_b
             fleet.settled().await;
         }
         bulk.near.write.reset();
-        // A reset waits for a second after the last bytes.
+        // A reset is delayed for a second after the last bytes.
         expect_end(&mut bulk.far, End::Reset, seconds(2)).await;
         close_last(&fleet, small).await;
     });
 }
 
-// A handshake that the peer's old worker has begun means nothing to its new one.
+// The peer's new worker knows nothing about a handshake that its old worker started.
 #[test]
 fn a_reload_in_the_middle_of_the_peers_dial_is_as_short_as_another() {
     run(|| async {
@@ -120,7 +121,7 @@ fn a_reload_in_the_middle_of_the_peers_dial_is_as_short_as_another() {
         let db = fleet.db;
         let mut flow = fleet.open().await;
         for (first, second) in [(web, db), (db, web)] {
-            // Each round meets another moment of the dial that follows the first reload.
+            // Each round hits a different point in the dial that follows the first reload.
             for delay in (0..40).map(ms) {
                 reload(&mut fleet, &[first]).await;
                 sleep(delay).await;
@@ -136,7 +137,7 @@ fn a_reload_in_the_middle_of_the_peers_dial_is_as_short_as_another() {
     });
 }
 
-/// The end of the link that dials its circuits, and then the other one.
+/// The end of the link that dials its circuits, followed by the other end.
 fn dialler_and_peer(fleet: &Fleet) -> [usize; 2] {
     let mut ends = [fleet.web, fleet.db];
     ends.sort_by_key(|end| fleet.id(*end));
@@ -175,7 +176,7 @@ fn a_crash_in_the_middle_of_the_peers_dial_does_not_hold_up_new_flows() {
             fleet.world.kill_worker(peer);
             sleep(GAP).await;
             fleet.world.take_over(peer).await.unwrap();
-            // If the dial had ended, a flow is reset until the dialler has learnt of the crash.
+            // If the dial had completed, flows are reset until the dialler has detected the crash.
             sleep(PAUSE_MAX).await;
             within("a new flow opens", PAUSE_MAX, fleet.open()).await.echo().await;
             fleet.settled().await;
@@ -230,8 +231,8 @@ fn a_flow_whose_other_end_has_finished_still_delivers_its_rest() {
     });
 }
 
-/// Connects every five milliseconds for so long. Each connection sends a request and its end, and needs the answer. Returns
-/// the longest time that one took.
+/// Opens a connection every five milliseconds for `lasts`. Each one sends a request, half-closes, and must receive the
+/// response. Returns the highest latency.
 fn requests(fleet: &Fleet, lasts: Duration) -> JoinHandle<Duration> {
     let (web, target) = (&fleet.world.hosts[fleet.web], fleet.target());
     let (network, address) = (web.applications.clone(), (web.host.ip(), NEAR_PORT).into());
@@ -262,7 +263,7 @@ fn requests(fleet: &Fleet, lasts: Duration) -> JoinHandle<Duration> {
     })
 }
 
-// Connections that come while either end changes its worker are held, and none fails.
+// Connections that arrive while either end replaces its worker are held, and none fails.
 #[test]
 fn new_connections_see_a_delay_and_no_failure_while_their_nodes_reload() {
     run(|| async {
@@ -270,7 +271,7 @@ fn new_connections_see_a_delay_and_no_failure_while_their_nodes_reload() {
         let (web, db) = (fleet.web, fleet.db);
         for (round, hosts) in [&[web][..], &[db], &[web, db]].into_iter().cycle().take(9).enumerate() {
             let clients = requests(&fleet, ms(400));
-            // Each round meets other moments in the lives of the connections.
+            // Each round hits the connections at different points in their life cycle.
             sleep(ms(100 + round as u64)).await;
             assert!(reload(&mut fleet, hosts).await.iter().all(|detached| detached.reset == 0), "{hosts:?}");
             let slowest = clients.await.unwrap();
@@ -280,9 +281,9 @@ fn new_connections_see_a_delay_and_no_failure_while_their_nodes_reload() {
     });
 }
 
-// With a single relay, its restart holds new connections and open flows, and nodes are back within a fraction
-// of a second after it listens. With a second relay, nothing is held.
-// RP-39, RP-46, with `new_connections_see_a_delay_and_no_failure_while_their_nodes_reload` and
+// A restart of the only relay pauses new connections and open flows, and nodes reconnect within a fraction of a second
+// after it starts listening. With a second relay, nothing is paused.
+// RP-39, RP-46, together with `new_connections_see_a_delay_and_no_failure_while_their_nodes_reload` and
 // `links_stop_with_a_control_node_that_has_the_only_relay`.
 #[test]
 fn the_only_relay_restarts_and_connections_wait_for_it() {

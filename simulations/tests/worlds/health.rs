@@ -1,4 +1,4 @@
-//! Mesh health on whole nodes: servers probe each other, and those that clients cannot reach leave their routes.
+//! Tests mesh health on complete nodes. Servers probe each other, and unreachable ones are removed from their routes.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -43,13 +43,13 @@ const NAMES: [&str; 10] = ["ams", "ber", "cph", "dub", "edi", "fra", "got", "hel
 /// The port that clients dial.
 const PORT: u16 = 443;
 
-/// Every verdict has to be there by then, with probes every 10 s.
+/// The deadline for every verdict, with probes every 10 s.
 const FOUND_WITHIN: Duration = seconds(35);
 
-/// So long does a server probe successfully before it is back.
+/// The time within which successful probes bring a server back.
 const BACK_WITHIN: Duration = seconds(60);
 
-/// By then every wrong verdict would be there too.
+/// Long enough for any incorrect verdict to appear.
 const LONG_ENOUGH: Duration = seconds(90);
 
 /// A cluster with a server on each host, all on one route.
@@ -63,7 +63,7 @@ fn name(text: &str) -> Name {
 }
 
 impl Mesh {
-    /// Creates it with a host in each of these zones, as `prepare` wants the hosts.
+    /// Creates a mesh with a host in each of these zones. `prepare` can adjust the hosts first.
     async fn new(seed: u64, zones: &[&str], prepare: impl FnOnce(&mut World)) -> Self {
         let mut world = World::new(seed, PathCondition::default(), None);
         for (index, zone) in zones.iter().enumerate() {
@@ -89,7 +89,7 @@ impl Mesh {
             };
             mesh.change(HealthAction::Add { name: name(text), spec: Box::new(spec) }).await;
         }
-        // Every prober has an opinion of every server.
+        // Wait until every prober has a result for every server.
         tokio::time::sleep(seconds(40)).await;
         assert_eq!((mesh.hidden(), mesh.marked()), (vec![], vec![]), "{:#?}", mesh.records());
         mesh
@@ -133,7 +133,7 @@ impl Mesh {
         control.consensus.as_ref().expect("it is a member").state().health.clone()
     }
 
-    /// The servers as the leader shows them to people.
+    /// A server's health as the leader reports it to operators.
     fn shown(&self, index: usize) -> ServerHealth {
         let control = self.world.hosts[0].node.as_ref().expect("the control node runs");
         let servers = control.components().health.servers().expect("it leads");
@@ -150,7 +150,7 @@ impl Mesh {
         (0..self.world.hosts.len()).filter(|index| records.servers[&name(NAMES[*index])].verdict.is_some()).collect()
     }
 
-    /// The hosts to whose servers others are preferred.
+    /// The hosts whose servers are marked, so that other servers are preferred.
     fn marked(&self) -> Vec<usize> {
         let records = self.records();
         (0..self.world.hosts.len()).filter(|index| records.servers[&name(NAMES[*index])].mark.is_some()).collect()
@@ -165,7 +165,7 @@ impl Mesh {
         names
     }
 
-    /// The servers that address records leave out, as the node on a host knows them.
+    /// The servers that are omitted from address records, according to the node on a host.
     fn unreached_at(&self, index: usize) -> Vec<String> {
         let node = self.world.hosts[index].node.as_ref().expect("the node runs");
         let served = node.components().health.route(&name("front")).expect("there is this route");
@@ -179,12 +179,12 @@ impl Mesh {
         problems.into_iter().find(|problem| problem.code == code)
     }
 
-    /// Waits until just these are hidden, and returns how long that took.
+    /// Waits until exactly these hosts are hidden, and returns how long that took.
     async fn hides(&self, hosts: &[usize], limit: Duration) -> Duration {
         until(&format!("{hosts:?} are hidden"), limit, || self.hidden() == hosts).await
     }
 
-    /// Waits for so long, in which nobody may be hidden but these.
+    /// Asserts that exactly these hosts stay hidden for the given duration.
     async fn hides_only(&self, hosts: &[usize], for_: Duration) {
         let end = Instant::now() + for_;
         while Instant::now() < end {
@@ -194,8 +194,8 @@ impl Mesh {
     }
 }
 
-// One of two sites of five dies. All its servers leave the routes at once, although each survivor
-// misses half of its neighbors, and come back by themselves.
+// One of two sites with five servers each dies. All its servers are promptly removed from the routes, although each
+// survivor has lost half of its neighbors. They return automatically.
 #[test]
 fn a_site_that_dies_leaves_the_routes_at_once_and_returns() {
     run(|| async {
@@ -219,8 +219,8 @@ fn a_site_that_dies_leaves_the_routes_at_once_and_returns() {
     });
 }
 
-// Three servers behind one uplink that loses its way to another server are one voice, and hide nobody. When it
-// goes down, the two others hide them.
+// Three servers behind one uplink count as one vote, so they cannot hide a server that the uplink no longer reaches.
+// When the uplink goes down, the two other servers hide them.
 #[test]
 fn servers_behind_one_uplink_have_one_voice() {
     run(|| async {
@@ -245,7 +245,7 @@ fn servers_behind_one_uplink_have_one_voice() {
     });
 }
 
-// Wall clocks that are 3 min slow, 10 min fast, or jump, change no verdict.
+// Wall clocks that are 3 min slow, are 10 min fast, or jump do not change any verdict.
 #[test]
 fn no_wall_clock_counts() {
     run(|| async {
@@ -264,7 +264,7 @@ fn no_wall_clock_counts() {
     });
 }
 
-// Two servers do not reach each other. Both are marked, each with the other's name, and none is hidden.
+// Two servers cannot reach each other. Each is marked with the other's name, and neither is hidden.
 #[test]
 fn a_broken_pair_is_marked_and_hides_nobody() {
     run(|| async {
@@ -279,7 +279,7 @@ fn a_broken_pair_is_marked_and_hides_nobody() {
     });
 }
 
-// A server is hidden; then no report arrives any more, for ten minutes. Nobody leaves the routes, nobody returns.
+// A server is hidden, and then no report arrives for ten minutes. No server is removed from the routes or returns.
 #[test]
 fn silence_changes_nothing() {
     run(|| async {
@@ -297,8 +297,8 @@ fn silence_changes_nothing() {
     });
 }
 
-// The service of a server stops: its own node says so. That holds while the node is silent, and
-// ends when the service runs again. Where all are down, clients still get the least bad ones.
+// A server's own node reports that its service has stopped. The verdict stands while the node is unreachable, and is
+// lifted when the service runs again. If all servers are down, clients still get the least bad ones.
 #[test]
 fn a_service_that_stops_is_unavailable_until_it_runs_again() {
     run(|| async {
@@ -331,7 +331,7 @@ fn a_service_that_stops_is_unavailable_until_it_runs_again() {
     });
 }
 
-// MH-13: nobody in one zone reaches a server that all others reach. It is hidden, and the verdict names the zone.
+// MH-13: one zone cannot reach a server that all others reach. The server is hidden, and the verdict names the zone.
 #[test]
 fn mh13_a_zone_that_is_cut_off_from_a_server_is_named() {
     run(|| async {
@@ -351,7 +351,7 @@ fn mh13_a_zone_that_is_cut_off_from_a_server_is_named() {
     });
 }
 
-// One of two zones with two servers each is cut off. The two probers that are left are too few for a raised quorum.
+// One of two zones with two servers each is cut off. The two remaining probers are too few for the raised quorum.
 #[test]
 fn servers_that_nobody_reaches_leave_the_address_records() {
     run(|| async {
@@ -367,7 +367,7 @@ fn servers_that_nobody_reaches_leave_the_address_records() {
     });
 }
 
-// Probers that are not independent make no verdict either, and still the route is named.
+// Probers that are not independent cannot reach a verdict either, but the route is still reported as failing.
 #[test]
 fn a_route_without_a_working_server_is_failing_in_the_smallest_cluster() {
     run(|| async {
@@ -388,7 +388,7 @@ fn a_route_without_a_working_server_is_failing_in_the_smallest_cluster() {
     });
 }
 
-// Only the node knows that its local address has worked. The front that others probe is up in any case.
+// Only the node knows that its local address used to work. The front end that the others probe stays up.
 #[test]
 fn a_service_that_does_not_come_up_after_a_reboot_is_unavailable() {
     run(|| async {
@@ -401,7 +401,7 @@ fn a_service_that_does_not_come_up_after_a_reboot_is_unavailable() {
         mesh.world.start(1).await.unwrap();
         mesh.hides(&[1], FOUND_WITHIN).await;
         assert_eq!(mesh.verdict(1), Some(Verdict::Unavailable));
-        // The first failures after another start are no good report.
+        // The first failures after another restart must not count as a healthy report.
         mesh.world.crash(1);
         mesh.world.start(1).await.unwrap();
         mesh.hides_only(&[1], FOUND_WITHIN).await;
@@ -423,7 +423,7 @@ fn two_hosts_of_three_agree_that_the_third_is_dead() {
         until("clients get the others", seconds(10), || mesh.served_by(1) == ["ams", "ber"]).await;
         until("it gives no data", LONG_ENOUGH, || mesh.shown(2).no_data).await;
 
-        // The only prober that is left makes a mark.
+        // The only remaining prober can mark the server.
         mesh.world.crash(1);
         mesh.hides_only(&[2], LONG_ENOUGH).await;
         assert_eq!(mesh.marked(), [1]);
@@ -486,7 +486,7 @@ impl ResourceMeter for QuarterUsed {
     }
 }
 
-// MH-1, MH-22: the single other prober can make no verdict, so each one here comes from the server's own report.
+// MH-1, MH-22: one other prober cannot reach a verdict, so every verdict here comes from the server's own report.
 #[test]
 fn a_node_reports_its_listener_its_service_and_its_figures() {
     run(|| async {
@@ -525,7 +525,7 @@ fn a_node_reports_its_listener_its_service_and_its_figures() {
     });
 }
 
-// MH-10: the first fault has the period of the probes, so without jitter it could stay between them.
+// MH-10: the first fault has the same period as the probes, so without jitter it could always fall between them.
 #[test]
 fn a_fault_that_comes_and_goes_is_lossy_and_only_a_long_one_is_a_verdict() {
     run(|| async {
@@ -559,7 +559,7 @@ fn a_checker_blocks_a_server_unless_it_is_contradicted_or_in_doubt() {
             mesh.change(HealthAction::Set { name: name(text), spec, changed: record.changed }).await;
         };
         set_checker("ber", true).await;
-        // The cut works both ways, and the checker stays.
+        // The cut affects both directions, but the checker is not hidden.
         mesh.cut(1, 3, true);
         until("clients get the others", BACK_WITHIN, || mesh.served_by(2) == ["ams", "ber", "cph"]).await;
         assert!(mesh.problem("SERVER_BLOCKED").unwrap().hint.contains("Replace its address"));

@@ -1,5 +1,5 @@
-//! Malicious nodes with valid credentials, and strangers that eavesdrop: each achieves nothing beyond the denial of its
-//! own service. Malicious relays are in `hostile_relay.rs`.
+//! Tests malicious nodes with valid credentials, and outsiders that eavesdrop. Neither can do more than deny service to
+//! itself. Malicious relays are tested in `hostile_relay.rs`.
 
 use std::{
     net::SocketAddr,
@@ -38,10 +38,10 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
 use crate::support::{Fleet, Flow, ms, run, seconds, until, within};
 
-/// The link that the mole may use, and the port on which it listens for it.
+/// The port on which the mole, the malicious node, listens for the link that it may use.
 const OWN_PORT: u16 = 7_432;
 
-/// A fleet with one more node that has a link of its own to `db`, and so a session, a grant and a circuit.
+/// A fleet with an additional node that has its own link to `db`, and therefore a session, a grant and a circuit.
 pub(crate) async fn with_mole(seed: u64, relays: usize) -> (Fleet, usize) {
     let mut fleet = Fleet::new(seed, PathCondition::default(), relays).await;
     let mole = fleet.world.add(HostPlan { name: "mole", role: Role::Node });
@@ -54,7 +54,7 @@ pub(crate) async fn with_mole(seed: u64, relays: usize) -> (Fleet, usize) {
     (fleet, mole)
 }
 
-/// The node's session with a relay, as its own program has it.
+/// The node's session with a relay, as the node's own process holds it.
 fn session(fleet: &Fleet, node: usize, relay: usize) -> Connection {
     fleet.node(node).relays().session(fleet.id(relay)).expect("the session is established").connection
 }
@@ -63,7 +63,7 @@ async fn ask(session: &Connection, request: NodeRequest) -> NodeResponse {
     session.call::<NodeRequest, NodeResponse>(&request, CALL_TIMEOUT).await.expect("the relay answers")
 }
 
-/// The code of a refusal; nothing if it was none.
+/// The error code of a rejection, or an empty string for any other response.
 fn code(response: &NodeResponse) -> &str {
     match response {
         NodeResponse::Refused(refusal) => refusal.code.as_str(),
@@ -98,12 +98,12 @@ fn forged(fleet: &Fleet, node: usize) -> u64 {
     fleet.node(node).relays().socket.status(key).expect("the circuit is there").counters.forged
 }
 
-/// A datagram of a channel, by its header.
+/// The header of a datagram, if it belongs to a channel.
 pub(crate) fn header(bytes: &[u8]) -> Option<Header> {
     Header::parse(bytes).filter(|_| bytes.len() > HEADER_BYTES)
 }
 
-/// The first datagram of a channel that goes from one host to another from now on.
+/// Captures the next channel datagram from one host to another.
 async fn overheard(fleet: &Fleet, flow: &mut Flow, from: usize, to: usize) -> Datagram {
     let (from, to) = (host(fleet, from), host(fleet, to));
     let heard: Arc<Mutex<Option<Datagram>>> = Arc::default();
@@ -121,13 +121,13 @@ async fn overheard(fleet: &Fleet, flow: &mut Flow, from: usize, to: usize) -> Da
     heard.expect("the flow's packets took that path")
 }
 
-// A node of the fleet floods: packets of unknown tokens, of its own channel beyond any rate, requests without end.
-// Others' flows do not feel it, and nothing of it is kept.
+// A member node floods a relay with packets for unknown tokens, packets on its own channel at an excessive rate, and
+// endless requests. Other flows are not affected, and the relay retains no state from it.
 #[test]
 fn a_flooding_node_floods_itself() {
     run(|| async {
         let (mut fleet, mole) = with_mole(90, 1).await;
-        // Until the mole's pair has all its circuits too.
+        // Wait until the mole's pair has all its circuits too.
         tokio::time::sleep(seconds(10)).await;
         let mut flow = fleet.open().await;
         let relay = fleet.current_relay();
@@ -142,7 +142,7 @@ fn a_flooding_node_floods_itself() {
                 fleet.world.fabric.inject(Datagram { from, to, bytes, late: Duration::ZERO });
             }
             let slowest = within("an echo comes back", seconds(2), flow.echo()).await;
-            // What the flood pushes out of a full socket is sent again, as on any congested path.
+            // Packets that the flood pushes out of a full socket buffer are retransmitted, as on any congested path.
             assert!(slowest < ms(200), "{slowest:?}");
         }
         let after = switch(&fleet, relay);
@@ -150,7 +150,7 @@ fn a_flooding_node_floods_itself() {
         assert!(dropped(&after) - dropped(&before) > 1_000, "{:?}", after.drops);
         assert_eq!(after.channels, before.channels);
 
-        // Requests: more than are taken at a time, each for a circuit of its own making.
+        // Send more requests than the relay handles concurrently, each for a made-up circuit.
         let session = session(&fleet, mole, relay);
         let peer = fleet.id(fleet.db);
         let calls = (0..500_u64).map(|number| {
@@ -174,8 +174,8 @@ fn a_flooding_node_floods_itself() {
     });
 }
 
-// With its own valid session and circuit, a node requests what belongs to others: their routes,
-// registrations and channels. All of it is refused, at the relay and again at the target.
+// A node uses its valid session and circuit to request the routes, registrations and channels of other nodes. Every
+// request is rejected, both at the relay and at the target.
 #[test]
 fn a_node_gets_no_route_of_others() {
     run(|| async {
@@ -214,7 +214,7 @@ fn a_node_gets_no_route_of_others() {
             let answer = ask(&to_relay, request).await;
             assert!(!code(&answer).is_empty(), "{expected}: {answer:?}");
         }
-        // These are answered, and end nothing.
+        // These requests get a response but close nothing.
         for request in [
             NodeRequest::Unregister { link: sql, generation: Generation(u64::MAX) },
             NodeRequest::ChannelClose { circuit: CircuitId(circuit(&fleet, fleet.web).circuit), peer: db },
@@ -225,7 +225,7 @@ fn a_node_gets_no_route_of_others() {
         tokio::time::sleep(ms(300)).await;
         assert_eq!(fleet.service(relay).registrations, registered);
 
-        // The same at the target itself, past every relay: on the mole's own circuit, for which it has a grant.
+        // Repeat the attack directly at the target, on the mole's own circuit, for which it has a grant.
         let (_, own_circuit) = fleet.node(mole).relays().circuit(db).expect("the mole's own circuit");
         let refused = fleet.status(fleet.db).flows.refused;
         let garbage = SignedGrant { signature: vec![0; 64], ..own_grant.clone() };
@@ -237,7 +237,7 @@ fn a_node_gets_no_route_of_others() {
         ];
         let count = frames.len() as u64;
         for frame in frames {
-            // The relay admits all of it: that does not make an invalid grant valid.
+            // The relay admits every frame, which does not make an invalid grant valid.
             send_admission(&fleet, relay, fleet.db, tunnel, frame.link, frame.generation, fleet.id(mole)).await;
             let (mut out, mut back) = own_circuit.quinn().open_bi().await.unwrap();
             let bytes = codec::encode(&frame);
@@ -246,7 +246,7 @@ fn a_node_gets_no_route_of_others() {
             let end = within("it is reset", seconds(12), back.read_to_end(64)).await;
             assert!(end.is_err(), "{:?} was taken: {end:?}", frame.link);
         }
-        // No frame at all: a length beyond any, then silence.
+        // Instead of a frame, send an oversized length followed by nothing.
         let (mut out, mut back) = own_circuit.quinn().open_bi().await.unwrap();
         out.write_all(&u32::MAX.to_be_bytes()).await.unwrap();
         assert!(within("it is reset", seconds(12), back.read_to_end(64)).await.is_err());
@@ -256,7 +256,7 @@ fn a_node_gets_no_route_of_others() {
     });
 }
 
-/// Has a relay notify a target node that it has admitted a tunnel, whether or not it has.
+/// Makes a relay notify a target node that it has admitted a tunnel, whether or not it has.
 pub(crate) async fn send_admission(
     fleet: &Fleet,
     relay: usize,
@@ -273,7 +273,7 @@ pub(crate) async fn send_admission(
     assert_eq!(answer.ok(), Some(RelayResponse::Done), "the target accepts the notice");
 }
 
-// An intercepted token of a channel is useless from another address, whatever is sent with it.
+// An intercepted channel token is useless from another address, regardless of the payload.
 #[test]
 fn a_stolen_token_is_dropped() {
     run(|| async {
@@ -290,7 +290,7 @@ fn a_stolen_token_is_dropped() {
         tokio::time::sleep(ms(20)).await;
         let after = switch(&fleet, relay);
         assert!(after.drops.wrong_source - before.drops.wrong_source >= 500, "{:?}", after.drops);
-        // What arrives at the target meanwhile is the circuit's own, and little.
+        // In the meantime, the target receives only a small amount of the circuit's own traffic.
         resting = circuit(&fleet, fleet.db).received_bytes - resting;
         assert!(resting < 20_000, "{resting} bytes");
         flow.echo().await;
@@ -298,8 +298,8 @@ fn a_stolen_token_is_dropped() {
     });
 }
 
-// Somebody who knows a channel claims a newer path with it: a node without the circuit's key, or the relay itself. The
-// claim is counted, and no end follows it.
+// An attacker who knows a channel uses it to claim a newer path. That may be a node without the circuit's key, or the
+// relay itself. The claim is counted, but neither end follows it.
 #[test]
 fn a_spoofed_move_moves_nobody() {
     run(|| async {
@@ -307,7 +307,7 @@ fn a_spoofed_move_moves_nobody() {
         let mut flow = fleet.open().await;
         let carrying = fleet.current_relay();
         let evil = fleet.relays.iter().copied().find(|relay| *relay != carrying).expect("there are three");
-        // What the evil relay forwards to `db` claims the newest of paths, over itself.
+        // Packets that the malicious relay forwards to `db` claim that the newest path is through that relay.
         let (of, to) = (host(&fleet, evil), host(&fleet, fleet.db));
         let claimed = Arc::new(AtomicU64::new(0));
         let claims = Arc::clone(&claimed);
@@ -331,15 +331,15 @@ fn a_spoofed_move_moves_nobody() {
     });
 }
 
-// Somebody repeats a node's packets from another address, faster than they come themselves: the relay follows with its
-// session as QUIC does, but not one packet of a channel goes there. The flow takes another relay at the worst.
+// An attacker replays a node's packets from another address so that they arrive before the originals. The relay
+// migrates the session, as QUIC does, but sends no channel packet there. At worst, the flow switches relays.
 #[test]
 fn a_repeated_packet_draws_no_channel_to_a_stranger() {
     run(|| async {
         let mut fleet = Fleet::new(101, PathCondition::default(), 1).await;
         let mut flow = fleet.open().await;
         let (web, relay) = (host(&fleet, fleet.web), host(&fleet, fleet.current_relay()));
-        // Somebody who has nothing to do with the cluster.
+        // An address outside the cluster.
         let stranger: SocketAddr = "10.0.250.1:4000".parse().unwrap();
         let (hit, drawn) = (Arc::new(AtomicU64::new(0)), Arc::new(AtomicU64::new(0)));
         let (hits, draws) = (Arc::clone(&hit), Arc::clone(&drawn));
@@ -361,8 +361,9 @@ fn a_repeated_packet_draws_no_channel_to_a_stranger() {
     });
 }
 
-// A node's address changes, as behind a router that restarts. The node answers the relays' challenges, which only the
-// receiver at that address can, and its channels follow within its next ping: the sessions stay, and so does the flow.
+// A node's address changes, as it does behind a restarted router. The node responds to the relays' challenges, which
+// only the receiver at that address can do, and its channels follow by its next ping. The sessions and the flow
+// survive.
 #[test]
 fn a_new_address_is_believed_once_its_node_is_there() {
     run(|| async {

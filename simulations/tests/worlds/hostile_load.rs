@@ -1,5 +1,5 @@
-//! Compromised nodes and relays that use up what others need: each takes its share and no more, and fails nobody's
-//! actors.
+//! Tests resource exhaustion by compromised nodes and relays. Each is limited to its own share, and cannot crash the
+//! actors of other nodes.
 
 use std::collections::BTreeMap;
 
@@ -36,8 +36,8 @@ fn failures(fleet: &Fleet, node: usize, path: &str) -> u64 {
     fleet.node(node).registry().view(path).expect("the actor is there").restarts
 }
 
-// A relay offers a node circuits of its peer without end, and closes them at once. The pair goes on, over other relays
-// too.
+// A relay endlessly offers a node circuits from its peer and immediately closes them. The pair keeps working, including
+// over other relays.
 #[test]
 fn a_relay_that_offers_circuits_without_end_fails_no_pair() {
     run(|| async {
@@ -53,7 +53,7 @@ fn a_relay_that_offers_circuits_without_end_fails_no_pair() {
         let session = fleet.node(evil).context().connections.get(number).expect("the node's session");
         let mut offering = tokio::task::JoinSet::new();
         let count = ACTOR_TIMERS_MAX as u64 + 500;
-        // Few at a time, so that each is closed before newer ones take its place.
+        // Offer only a few at a time, so that each is closed before newer ones replace it.
         for part in 0..4 {
             let session = session.clone();
             offering.spawn(async move {
@@ -75,8 +75,8 @@ fn a_relay_that_offers_circuits_without_end_fails_no_pair() {
     });
 }
 
-// A relay has more to tell its nodes at once than an actor may have tasks: when a node with thousands of channels
-// leaves, or with a thousand sessions.
+// A relay may have to send more notifications at once than an actor may have tasks. That happens when a node with
+// thousands of channels leaves, or when the relay has a thousand sessions.
 #[test]
 fn a_relay_tells_any_number_of_nodes() {
     run(|| async {
@@ -88,7 +88,7 @@ fn a_relay_tells_any_number_of_nodes() {
         let accepted = node.context().snapshot().expect("it has a policy");
         let policy = Event::policy(&accepted).expect("the policy is for it");
         let sessions = fleet.service(relay).sessions.len();
-        // All within a moment, so that no node has answered yet.
+        // Send all policies in a burst, before any node has responded.
         for more in 1..=2 * (ACTOR_TASKS_MAX / sessions) as u64 + 1 {
             let mut newer = policy.clone();
             if let Event::Policy { version, issued, policy, .. } = &mut newer {
@@ -111,7 +111,7 @@ async fn ask(control: &Connection, request: ControlRequest) -> ControlResponse {
     control.call::<ControlRequest, ControlResponse>(&request, CALL_TIMEOUT).await.expect("the control node answers")
 }
 
-// A node reports megabytes, and asks for snapshots, proposes and connects without end.
+// A node sends megabytes of reports, and endlessly requests snapshots, proposes changes and opens connections.
 #[test]
 fn a_node_takes_its_share_of_a_control_node() {
     run(|| async {
@@ -125,7 +125,7 @@ fn a_node_takes_its_share_of_a_control_node() {
         assert!(matches!(answer, ControlResponse::Refused(_)), "{answer:?}");
 
         let began = tokio::time::Instant::now();
-        // A version that nobody has reached is no way around the wait.
+        // Claiming a version that does not exist yet does not bypass the delay.
         for have in [0, 0, u64::MAX, u64::MAX].map(Version) {
             let answer = ask(&connection, ControlRequest::SnapshotAfter { have, content_hash: None }).await;
             let got = matches!(answer, ControlResponse::Snapshot(_) | ControlResponse::SnapshotTraced { .. });
@@ -144,7 +144,7 @@ fn a_node_takes_its_share_of_a_control_node() {
             let answer = ask(&connection, ControlRequest::Propose { command: Box::new(command) }).await;
             changed += usize::from(matches!(answer, ControlResponse::Outcome(Outcome::Done { .. })));
         }
-        // The node itself proposes as well: each time what its own configuration says.
+        // The node itself also makes proposals, each time restoring what its own configuration specifies.
         assert!((1..=PROPOSALS_PER_NODE_MAX).contains(&changed), "{changed} were accepted");
         assert_eq!(consensus.state().audit[..audit.len()], audit, "others' lines stay");
 
@@ -157,7 +157,7 @@ fn a_node_takes_its_share_of_a_control_node() {
             open.push(more.expect("any node may connect"));
             tokio::time::sleep(ms(20)).await;
         }
-        // One of them is the node's own, which it dials again.
+        // One of them is the node's regular connection, which it redials.
         let left = open.iter().filter(|connection| connection.close_reason().is_none()).count();
         assert!((1..=CONTROL_CONNECTIONS_PER_NODE_MAX).contains(&left), "{left} are open");
     });

@@ -1,5 +1,5 @@
-//! A compromised relay of the fleet: it reads, alters, repeats, delays and forges packets and admissions, and achieves
-//! nothing beyond the denial of its own service.
+//! Tests a compromised relay that reads, alters, replays, delays and forges packets and admissions. It can do no more
+//! than deny its own service.
 
 use std::sync::{
     Arc,
@@ -22,7 +22,7 @@ use crate::{
     support::{Fleet, ms, receive, run, seconds, send, until, within},
 };
 
-/// What a compromised relay does with the packets of channels that pass it.
+/// What a compromised relay does with the channel packets that it forwards.
 #[derive(Clone, Copy, Debug)]
 enum Attack {
     Reads,
@@ -34,22 +34,22 @@ enum Attack {
 
 /// The outcome of an attack by a relay.
 struct AttackOutcome {
-    /// The relay, which carried the flow.
+    /// The relay that carried the flow.
     relay: usize,
     /// How many packets it has attacked.
     attacked: u64,
-    /// Whether the relay saw anything of the content.
+    /// Whether the relay saw any plaintext.
     seen: bool,
 }
 
-/// Has the relay that carries a new flow attack it, while much content goes both ways.
+/// Opens a flow and makes its relay attack it during a large transfer in both directions.
 async fn attacked_flow(fleet: &mut Fleet, attack: Attack) -> AttackOutcome {
     let mut flow = fleet.open().await;
     let relay = fleet.current_relay();
     let evil = host(fleet, relay);
     let (count, seen) = (Arc::new(AtomicU64::new(0)), Arc::new(AtomicBool::new(false)));
     let (attacks, saw) = (Arc::clone(&count), Arc::clone(&seen));
-    // The content repeats, so that a piece of it would be recognized wherever packets cut it.
+    // The content repeats, so that a fragment is recognizable regardless of packet boundaries.
     const PIECE: usize = 16;
     let marker = [0x5a; PIECE];
     fleet.world.fabric.tamper(Some(Box::new(move |datagram| {
@@ -122,7 +122,7 @@ async fn get(from: &mut TcpStream, length: usize) -> Vec<u8> {
     got
 }
 
-// A relay of the fleet reads what passes it: nothing that applications send is readable.
+// A relay inspects the packets that it forwards, and cannot read any application data.
 #[test]
 fn a_relay_that_reads_learns_nothing() {
     run(|| async {
@@ -133,8 +133,8 @@ fn a_relay_that_reads_learns_nothing() {
     });
 }
 
-// A relay alters, drops or delays every packet of data that passes it, and answers probes as usual; or it repeats them
-// all, at once and late. Not one byte changes for the applications; what the relay denies, it denies itself.
+// A relay alters, drops or delays every data packet while probes work as usual, or it replays every packet both
+// immediately and later. The applications' data is unchanged, and the relay only denies its own service.
 #[test]
 fn a_relay_that_alters_replays_or_delays_harms_itself() {
     run(|| async {
@@ -151,7 +151,7 @@ fn a_relay_that_alters_replays_or_delays_harms_itself() {
     });
 }
 
-// A relay forges the answers to probes that it drops: that does not make it a candidate.
+// A relay that forges responses to the probes it drops does not become a candidate.
 #[test]
 fn a_relay_cannot_answer_probes_itself() {
     run(|| async {
@@ -162,7 +162,7 @@ fn a_relay_cannot_answer_probes_itself() {
         let (evil, node) = (host(&fleet, other), host(&fleet, fleet.web));
         let invented = Arc::new(AtomicU64::new(0));
         let count = Arc::clone(&invented);
-        // The token under which the evil relay reaches `web`, as soon as it has forwarded something there.
+        // The token with which the malicious relay reaches `web`. It is known once the relay has forwarded a packet.
         let mut reaches = None;
         fleet.world.fabric.tamper(Some(Box::new(move |mut datagram| {
             let Some(head) = header(&datagram.bytes) else { return vec![datagram] };
@@ -194,7 +194,7 @@ fn a_relay_cannot_answer_probes_itself() {
     });
 }
 
-// A relay admits tunnels that no grant allows, and for another consumer: the target accepts none.
+// A relay admits tunnels that no grant allows, and tunnels for another consumer. The target accepts none of them.
 #[test]
 fn a_relay_with_false_admissions_opens_nothing() {
     run(|| async {

@@ -1,4 +1,4 @@
-//! A stand-in for a control node that has crashed, with that node's keys and a test's answers.
+//! Impersonates a crashed control node, using that node's keys and responses supplied by the test.
 
 use std::sync::Arc;
 
@@ -14,7 +14,7 @@ use postroad_transport::{
     tls::Protocol,
 };
 
-/// Answers every node that dials the control node's address.
+/// Responds to every node that dials the control node's address.
 pub(crate) async fn impersonate<A, F>(stolen: Arc<NodeContext>, network: Arc<dyn Network>, answer: A)
 where
     A: Fn(NodeId, ControlRequest) -> F + Clone + Send + Sync + 'static,

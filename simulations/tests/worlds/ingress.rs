@@ -1,4 +1,4 @@
-//! The actor of the ingress, on a host whose port is busy at first and whose listener then panics.
+//! Tests the ingress actor on a host whose port is initially in use and whose listener later panics.
 
 use std::{
     convert::Infallible,
@@ -20,7 +20,7 @@ use crate::support::{Fleet, ms, run, seconds, until};
 struct Flaky {
     opened: AtomicUsize,
     read: AtomicUsize,
-    /// Each task that accepts has a clone.
+    /// Each accept task holds a clone.
     accepting: Arc<()>,
 }
 

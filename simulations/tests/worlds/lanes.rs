@@ -1,4 +1,4 @@
-//! Large flows travel on lanes, and arrive byte for byte whatever happens to them.
+//! Tests that large flows use lanes, and that their data arrives intact whatever happens to the lane.
 
 use std::time::Duration;
 
@@ -14,7 +14,7 @@ use crate::support::{
 
 const MIB: usize = 1 << 20;
 
-/// What a paced transfer sends every two milliseconds.
+/// The number of bytes that a paced transfer sends every two milliseconds.
 const PIECE: usize = 16 << 10;
 
 fn lanes(fleet: &Fleet, index: usize) -> Lanes {
@@ -28,7 +28,7 @@ async fn lane_relay(fleet: &Fleet) -> usize {
     fleet.world.hosts.iter().position(|host| host.name.as_str() == name).unwrap()
 }
 
-/// Sends so much to the target at 8 MB/s, compares it there, and returns the longest time in which nothing arrived.
+/// Sends `bytes` to the target at 8 MB/s and verifies them there. Returns the longest time without data.
 async fn transfer(flow: &mut Flow, bytes: usize) -> Duration {
     let sending = async {
         for offset in (0..bytes).step_by(PIECE) {
@@ -62,7 +62,7 @@ fn a_large_flow_takes_a_lane_and_returns() {
         let returned = lanes(&fleet, web);
         assert_eq!((returned.memory_bytes, returned.ended["idle"]), (0, 1), "small messages are back on the circuit");
 
-        // The other direction by itself, after a half-close, and with the end of the file right behind.
+        // Test the other direction alone, after a half-close, with the end of file directly after the data.
         let Flow { mut near, mut far, .. } = flow;
         shut(&mut *near.write).await;
         assert_eq!(ended(&mut *far.read).await, End::File);
@@ -76,7 +76,7 @@ fn a_large_flow_takes_a_lane_and_returns() {
     });
 }
 
-// The reader has stopped with the lane full, and writes to a sender that is gone.
+// The reader has stopped while the lane is full, and then writes to a sender that has closed.
 #[test]
 fn a_lane_is_delivered_whole_after_its_sender_has_closed() {
     run(|| async {
@@ -97,14 +97,14 @@ fn a_lane_is_delivered_whole_after_its_sender_has_closed() {
     });
 }
 
-// The relay of a lane dies, falls silent or drains, and the flow goes on over a lane through another.
+// A lane's relay dies, becomes unreachable or drains, and the flow continues on a lane through another relay.
 #[test]
 fn a_lane_that_is_lost_costs_a_moment_and_no_byte() {
     for (reason, gap_max) in [("broken", 20), ("unreachable", 250), ("draining", 10)] {
         run(move || async move {
             let mut fleet = Fleet::new(211, PathCondition::default(), 2).await;
             let (mut flow, web) = (fleet.open().await, fleet.web);
-            // Until the first quick probes are over.
+            // Wait until the initial fast probes are over.
             sleep(seconds(2)).await;
             let fault = async {
                 let relay = lane_relay(&fleet).await;
@@ -124,7 +124,7 @@ fn a_lane_that_is_lost_costs_a_moment_and_no_byte() {
             assert_eq!(lanes(&fleet, web).ended, [(reason.to_owned(), 1)].into());
             assert_ne!(lane_relay(&fleet).await, before);
 
-            // What the application has felt is counted.
+            // The stall that the application experienced appears in the statistics.
             let stalls = fleet.status(web).flows.stalls;
             let counted = stalls.iter().find(|stall| stall.cause == format!("lane-{reason}"));
             assert_eq!(counted.map(|stall| stall.count), (reason != "draining").then_some(1), "{stalls:?}");
@@ -185,7 +185,7 @@ fn a_relay_that_is_an_end_of_a_lane_counts_it_without_a_connection_to_itself_and
     }
 }
 
-// The two ends lose each other, and each still reaches the other relay.
+// The two ends are cut off from each other, but each can still reach the other relay.
 #[test]
 fn a_lane_of_an_end_that_is_its_relay_fails_over_to_a_third_host() {
     for relay_sends in [true, false] {
@@ -200,7 +200,7 @@ fn a_lane_of_an_end_that_is_its_relay_fails_over_to_a_third_host() {
     }
 }
 
-// A relay that carries a flow's bytes is not shown as empty.
+// A relay that carries a flow's data must not be shown as idle.
 #[test]
 fn a_flow_counts_at_the_relay_of_its_lane() {
     for relays in [0, 1] {
@@ -208,7 +208,7 @@ fn a_flow_counts_at_the_relay_of_its_lane() {
             let mut fleet = Fleet::new(219, PathCondition::default(), relays).await;
             let mut flow = fleet.open().await;
             transfer(&mut flow, 2 * MIB).await;
-            // Until both ends have reported, fast enough to keep the lane.
+            // Keep sending fast enough to keep the lane until both ends have reported.
             for _ in 0..12 {
                 transfer(&mut flow, MIB / 2).await;
                 sleep(ms(450)).await;
@@ -261,7 +261,7 @@ fn a_lane_tells_its_circuit_that_their_relay_is_dead() {
     });
 }
 
-// Every step of the opening takes a few milliseconds, so one of these moments is in each.
+// Each step of opening a lane takes a few milliseconds, so these delays hit every step.
 #[test]
 fn relays_die_while_a_flow_switches_to_a_lane() {
     for after_ms in (0..24).step_by(cases(9, 3)) {
@@ -299,7 +299,7 @@ fn a_hostile_relay_alters_nothing_and_is_left() {
     }
 }
 
-// An application that reads nothing, or resets its connection, is no fault of the relay.
+// The relay is not blamed when an application stops reading or resets its connection.
 #[test]
 fn applications_that_pause_or_reset_blame_no_relay() {
     run(|| async {
@@ -319,7 +319,7 @@ fn applications_that_pause_or_reset_blame_no_relay() {
     });
 }
 
-// A flow on a lane ends with its link, and never as if it were complete.
+// A flow on a lane is closed when its link is removed, and never appears to have completed normally.
 #[test]
 fn a_lane_ends_with_its_link() {
     run(|| async {

@@ -1,4 +1,5 @@
-//! Pools of more than five relays, where sessions are pinged rarely and a circuit has channels through a few relays.
+//! Tests pools of more than five relays, in which sessions are pinged rarely and a circuit has channels through only a
+//! few relays.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -80,7 +81,7 @@ fn channels(fleet: &Fleet) -> Vec<BTreeSet<usize>> {
     hosts.collect()
 }
 
-/// Waits until the channels of every circuit are as wanted.
+/// Waits until the channels of every circuit satisfy `is_right`.
 async fn settles(fleet: &Fleet, what: &str, limit: Duration, is_right: impl Fn(&BTreeSet<usize>) -> bool) {
     for _ in 0..limit.as_millis() / 100 {
         let circuits = channels(fleet);
@@ -92,7 +93,7 @@ async fn settles(fleet: &Fleet, what: &str, limit: Duration, is_right: impl Fn(&
     panic!("not within {limit:?}: {what}: {:?} of {:?}\n{:?}", channels(fleet), fleet.relays, fleet.pair());
 }
 
-/// The bytes, with the headers of IPv4 and UDP, of the datagrams that are sent in this time and match.
+/// The total size of the matching datagrams sent during `time`, including IPv4 and UDP headers.
 async fn bytes_sent(fleet: &Fleet, time: Duration, matches: impl Fn(&Datagram) -> bool + Send + 'static) -> u64 {
     let bytes = Arc::new(Mutex::new(0));
     let counting = Arc::clone(&bytes);
@@ -107,7 +108,7 @@ async fn bytes_sent(fleet: &Fleet, time: Duration, matches: impl Fn(&Datagram) -
     *bytes.lock().unwrap()
 }
 
-// With all cases, a relay beyond the sixteenth becomes ready too.
+// With `POSTROAD_ALL_CASES`, this also checks that a relay beyond the sixteenth becomes ready.
 #[test]
 fn a_node_at_rest_exchanges_as_little_with_many_relays_as_with_three() {
     run(|| async {
@@ -135,7 +136,7 @@ fn a_node_at_rest_exchanges_as_little_with_many_relays_as_with_three() {
     });
 }
 
-// A relay of a large pool fails, and is later removed for good.
+// A relay in a large pool fails, and is later removed permanently.
 #[test]
 fn a_dead_relay_is_left_at_once_and_replaced_and_not_dialled_once_removed() {
     run(|| async {
@@ -169,7 +170,7 @@ fn two_nodes_find_their_few_common_relays_without_the_control_node() {
         let mut fleet = pool(412, 12).await;
         let mut flow = fleet.open().await;
         fleet.crash(AMS);
-        // The worst case: every relay that the pair has chosen is lost to one of the two.
+        // In the worst case, every relay that the pair has chosen becomes unreachable from one of the two nodes.
         let used: BTreeSet<usize> = channels(&fleet).into_iter().flatten().chain([AMS]).collect();
         let others = fleet.relays.iter().copied().filter(|relay| !used.contains(relay));
         let common: BTreeSet<usize> = others.take(3).collect();
@@ -246,7 +247,7 @@ fn all_relays_learn_a_new_address_without_waiting_for_their_pings() {
     });
 }
 
-// Otherwise a relay would send the packets of channels to a TCP connection that the node has closed.
+// Otherwise a relay would send channel packets to a TCP connection that the node has closed.
 #[test]
 fn relays_learn_of_a_return_to_udp_without_waiting_for_their_pings() {
     run(|| async {
@@ -314,7 +315,7 @@ fn pairs_spread_over_the_whole_pool_and_a_relay_takes_or_gives_only_its_own_shar
         let all: usize = ends.values().sum();
         assert!(all >= 21 * 2 * 2 && ends.len() >= 10 && ends.values().all(|count| *count <= all / 5), "{ends:?}");
 
-        // The rest takes longer than all before it, and the ranking's own tests show the same without a fleet.
+        // The remainder takes longer than everything above, and the ranking's unit tests cover it without a fleet.
         if cases(0, 1) == 0 {
             return;
         }

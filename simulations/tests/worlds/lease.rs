@@ -1,10 +1,10 @@
-//! Worlds of the lease protocol, few enough for a debug build: `simulations lease` runs thousands.
+//! Runs the lease protocol simulation with few enough seeds for a debug build. `simulations lease` runs thousands.
 
 use postroad_simulations::lease::{Defect, Plan, run, sweep};
 
 // AV-52
-// AV-51 takes five tests: cuts, drifting clocks and paused hosts (here); whole nodes by default; a voter that restarts;
-// a real keeper; real containers.
+// AV-51 is covered by five tests: cuts, drifting clocks and paused hosts (here); whole nodes by default; a voter that
+// restarts; a real keeper; real containers.
 #[test]
 fn no_world_has_two_replicas() {
     let total = sweep(1, 40, None);
@@ -18,7 +18,7 @@ fn one_seed_is_one_world() {
     assert_eq!(run(plan), run(plan));
 }
 
-// The others take more worlds, so the release tier looks for them with `simulations lease --defects`.
+// The other defects need more seeds, so the release tier checks them with `simulations lease --defects`.
 #[test]
 fn defects_are_found() {
     for defect in

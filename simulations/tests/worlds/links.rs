@@ -1,4 +1,4 @@
-//! Links that change while they are in use, whose target fails, or of which there are many.
+//! Tests links that change while in use, links whose target fails, and large numbers of links.
 
 use std::{net::SocketAddr, sync::Arc};
 
@@ -26,7 +26,7 @@ fn near(fleet: &Fleet, index: usize) -> SocketAddr {
     SocketAddr::new(fleet.world.hosts[index].host.ip(), NEAR_PORT)
 }
 
-/// A further node, which consumes the link.
+/// Adds another node as a consumer of the link.
 async fn add_consumer(fleet: &mut Fleet) -> usize {
     let app = fleet.world.add(HostPlan { name: "app", role: Role::Node });
     fleet.world.join(app).await.unwrap();
@@ -35,14 +35,14 @@ async fn add_consumer(fleet: &mut Fleet) -> usize {
     app
 }
 
-/// Connects an application on a host as soon as that listens.
+/// Connects an application on a host as soon as the link is listening there.
 async fn connect(fleet: &Fleet, index: usize) -> TcpStream {
     let is_open = || fleet.status(index).links.iter().any(|it| it.id == LINK && it.listener.as_deref() == Some("open"));
     until("it listens", seconds(10), is_open).await;
     fleet.world.hosts[index].applications.tcp_connect(near(fleet, index)).await.unwrap()
 }
 
-/// A flow from a host to whoever accepts it.
+/// Opens a flow from a host. `accepted` yields the target's end.
 async fn open(fleet: &Fleet, index: usize, accepted: impl Future<Output = TcpStream>) -> Flow {
     let mut near = connect(fleet, index).await;
     send(&mut *near.write, 77, 0, 8).await.unwrap();
@@ -55,7 +55,7 @@ async fn is_reset(tcp: &mut TcpStream) -> bool {
     within("the connection ends", seconds(5), ended(&mut *tcp.read)).await == End::Reset
 }
 
-// The removed consumer hears no control node, and another link keeps its circuit to the target.
+// The removed consumer cannot reach a control node, and another link keeps its circuit to the target open.
 #[test]
 fn consumers_come_and_go_and_the_connections_of_the_others_stay() {
     run(|| async {

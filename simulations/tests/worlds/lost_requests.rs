@@ -1,4 +1,5 @@
-//! HTTP requests whose replica's host vanishes before it has answered. They pass through the ingress's own loop of tries.
+//! Tests HTTP requests whose replica's host dies before it responds. The requests use the real retry loop of the
+//! ingress.
 
 use std::{
     collections::BTreeSet,
@@ -31,7 +32,7 @@ const TESTED: u8 = b'!';
 /// The body of a request that only leaves an idle connection behind.
 const WARM_UP: u8 = b'?';
 
-/// The request under test has reached a replica.
+/// Records that the request under test has reached a replica.
 #[derive(Clone, Copy, Debug)]
 struct Arrival {
     host: usize,
@@ -41,7 +42,7 @@ struct Arrival {
 
 type Arrivals = Arc<Mutex<Vec<Arrival>>>;
 
-/// A body that the ingress has in memory, so that the method alone decides whether the request may be repeated.
+/// A body that is buffered in memory, so that only the method determines whether the request may be retried.
 struct HeldBody;
 
 impl Body for HeldBody {
@@ -54,7 +55,8 @@ impl Body for HeldBody {
     }
 }
 
-/// Answers each request with the number of its host. The first replica that gets the request under test never answers it.
+/// Responds to each request with the host number. The first replica that receives the request under test never
+/// responds.
 async fn serve(mut tcp: TcpStream, host: usize, arrivals: Arrivals) {
     let mut is_reused = false;
     while let Some(byte) = next_byte(&mut tcp).await {
@@ -74,7 +76,7 @@ async fn serve(mut tcp: TcpStream, host: usize, arrivals: Arrivals) {
     }
 }
 
-/// A world with replicas on `web` and `db`, whose requests `ams` accepts.
+/// A simulation with replicas on `web` and `db`, and the ingress on `ams`.
 async fn two_replicas(arrivals: &Arrivals) -> World {
     let world = world_with(3_650, &[WEB, DB]).await;
     for host in [WEB, DB] {
@@ -95,7 +97,7 @@ async fn two_replicas(arrivals: &Arrivals) -> World {
     world
 }
 
-/// Sends a request, and returns the host that answers it.
+/// Sends a request, and returns the host that responds.
 async fn ask(stream: &mut ReplicaStream, method: &str, body: u8) -> io::Result<usize> {
     let mut request = format!("{method} / HTTP/1.1\r\ncontent-length: 1\r\n\r\n").into_bytes();
     request.push(body);
@@ -104,7 +106,7 @@ async fn ask(stream: &mut ReplicaStream, method: &str, body: u8) -> io::Result<u
     Ok(usize::from(host))
 }
 
-/// Makes one try of the request under test.
+/// Makes one attempt at the request under test.
 async fn send(
     connection: Connection<ReplicaStream>,
     method: &str,
@@ -116,8 +118,8 @@ async fn send(
     }
 }
 
-/// Sends a request, and cuts the host off that gets it. Returns the host that has answered, or else the failure, and the
-/// hosts that the request has reached.
+/// Sends a request, and cuts off the host that receives it. Returns the responding host or the failure, and all hosts
+/// that the request reached.
 async fn lose_host_during(method: &str, is_reused: bool) -> (Result<usize, Failure<Infallible>>, Vec<usize>) {
     let arrivals = Arrivals::default();
     let world = two_replicas(&arrivals).await;
@@ -149,7 +151,7 @@ async fn lose_host_during(method: &str, is_reused: bool) -> (Result<usize, Failu
     };
     let (ended, ()) = tokio::join!(within("the request ends", seconds(10), passing), vanishing);
 
-    // A repetition that the client has not waited for would have arrived by then.
+    // A retry that the client did not wait for would have arrived by now.
     sleep(seconds(5)).await;
     let hosts = arrivals.lock().unwrap().iter().map(|arrival| arrival.host).collect();
     (ended.answer, hosts)

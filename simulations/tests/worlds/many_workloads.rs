@@ -1,4 +1,4 @@
-//! Many workloads with a lease: as many as a cluster may have on two nodes, and a hundred on three control nodes.
+//! Tests many workloads with leases: the cluster's maximum on two nodes, and a hundred on three control nodes.
 
 use std::{
     sync::{
@@ -26,7 +26,7 @@ fn all_run_on(world: &World, names: &[Name], index: usize) -> bool {
     names.iter().all(|name| world.replicas.places(name) == [host(index)])
 }
 
-// AV-50: their requests for votes share one session with each relay, which has room for few calls at a time.
+// AV-50: their vote requests share one session with each relay, which allows only a few concurrent calls.
 #[test]
 fn av50_all_leases_of_a_node_are_kept_across_an_ocean_and_move_when_it_dies() {
     run(|| async {
@@ -52,8 +52,8 @@ fn av50_all_leases_of_a_node_are_kept_across_an_ocean_and_move_when_it_dies() {
     });
 }
 
-/// Spreads so many workloads over three control nodes, and crashes the host of the first and of every third after it.
-/// Returns the time until all run again.
+/// Spreads `count` workloads over three control nodes, and crashes the host that runs every third one, starting with
+/// the first. Returns the time until all are running again.
 async fn fail_over(count: usize, kills_leader: bool) -> Duration {
     let mut world = three_controls(91, ["ams", "fra", "par"]).await;
     let leader = world.leader().unwrap();
@@ -65,7 +65,7 @@ async fn fail_over(count: usize, kills_leader: bool) -> Duration {
         change(&world, WorkloadAction::Put { name: name.clone(), spec, changed: None }).await;
     }
     until("all run", seconds(15), || names.iter().all(|name| world.replicas.running(name).is_some())).await;
-    // Each begins on its preferred node, and only then may the others take it over.
+    // Each workload starts on its preferred node, and only then may the others take it over.
     tokio::time::sleep(seconds(15)).await;
     let lost: Vec<Name> = names.iter().step_by(3).cloned().collect();
     assert!(all_run_on(&world, &lost, victim));
@@ -74,7 +74,7 @@ async fn fail_over(count: usize, kills_leader: bool) -> Duration {
     world.crash(victim);
     let has_moved = |name: &Name| world.replicas.places(name).iter().any(|place| *place != host(victim));
     let took = until("all have moved", seconds(30), || lost.iter().all(has_moved)).await;
-    // A replica whose renewals were crowded out by the takeovers would end within this time.
+    // A replica whose renewals were starved by the takeovers would stop within this time.
     tokio::time::sleep(seconds(10)).await;
     assert!(names.iter().all(|name| world.replicas.places(name).len() == 1));
     assert_eq!(world.replicas.started(), count + lost.len(), "no other replica has restarted");
@@ -92,14 +92,14 @@ fn a_third_of_a_hundred_workloads_move_within_twice_the_time_of_one() {
     }
 }
 
-/// The packets that a holder sends in ten seconds at rest, and the moments at which its timers fire.
+/// The number of packets and timer wake-ups of an idle lease holder in ten seconds.
 async fn work_at_rest(count: usize) -> [u64; 2] {
     let world = world_with(92, &[WEB, DB]).await;
     let names: Vec<Name> = (0..count).map(|number| format!("w-{number}").parse().unwrap()).collect();
     for name in &names {
         let spec = Box::new(spec(&world, &[WEB, DB], "one"));
         change(&world, WorkloadAction::Put { name: name.clone(), spec, changed: None }).await;
-        // Each lease begins at another moment.
+        // Stagger the start of the leases.
         tokio::time::sleep(ms(37)).await;
     }
     until("all run", seconds(15), || all_run_on(&world, &names, WEB)).await;

@@ -1,5 +1,5 @@
-//! The configuration agent and media balancers on whole nodes. No media flows here: the cases tell each balancer what its
-//! sessions with relays would find, and ask it where it would place a request.
+//! Tests the configuration agent and media balancers on complete nodes. No media is sent. The tests tell each balancer
+//! what its relay sessions would observe, and ask it where it would place a request.
 
 mod fleet;
 mod hostile;
@@ -20,7 +20,7 @@ use crate::support::{cases, ms, run, seconds};
 
 const HOUR_MS: i64 = 3_600_000;
 
-/// Two operators publish at once, each at any control node. One in four tables is the first one again.
+/// Two operators publish concurrently, each on a random control node. One table in four equals the first table.
 fn race(fleet: &mut MediaFleet) {
     for _ in 0..2 {
         let table = Table { hash_fields: fleet.world.rng.random_range(1..=4), ..fleet.table.clone() };
@@ -29,7 +29,7 @@ fn race(fleet: &mut MediaFleet) {
     }
 }
 
-/// Slow and lossy paths, wrong clocks, and some balancers that reach no control node, or only the one that lags.
+/// Adds slow and lossy paths and clock skew. Some balancers reach no control node, or only the one that lags.
 fn disturb(fleet: &mut MediaFleet, lagging: usize) {
     for index in fleet.balancers() {
         let rng = &mut fleet.world.rng;
@@ -49,7 +49,7 @@ fn disturb(fleet: &mut MediaFleet, lagging: usize) {
     }
 }
 
-/// For five seconds: tables race, and the power of balancers fails, half of the time while they write.
+/// For five seconds, publishes competing tables and cuts the power of balancers, half of the time during a write.
 async fn churn(fleet: &mut MediaFleet) {
     for round in 0..4 {
         let balancers = fleet.balancers();
@@ -64,10 +64,10 @@ async fn churn(fleet: &mut MediaFleet) {
     }
 }
 
-// The fleet checks all along that no balancer goes back, that none places by old health, and that all with one version
-// place alike.
-// CA-10 takes six tests: balancers that agree (here); pins; a removal; the bound; subscribe, announce and fetch;
-// publish.
+// The fleet continuously checks that no balancer returns to an older version, that none uses stale health data, and
+// that all balancers with the same version place requests identically.
+// CA-10 is covered by six tests: balancers that agree (here); pins; a removal; the bound; subscribe, announce and
+// fetch; publish.
 #[test]
 fn fifty_balancers_never_go_back_nor_place_by_old_health() {
     for (seed, mode) in [(1, Mode::Proxy), (2, Mode::Redirect), (3, Mode::Redirect)].into_iter().take(cases(2, 3)) {
@@ -105,7 +105,7 @@ fn fifty_balancers_never_go_back_nor_place_by_old_health() {
 }
 
 // CA-6
-// CA-4 takes two tests: the balancer's own status (here); its report and metrics.
+// CA-4 is covered by two tests: the balancer's own status (here); its report and metrics.
 #[test]
 fn a_balancer_that_is_cut_off_refuses_says_so_and_is_the_slowest() {
     run(|| async {
@@ -139,7 +139,7 @@ fn a_balancer_that_is_cut_off_refuses_says_so_and_is_the_slowest() {
     });
 }
 
-/// Leaders fall silent at different moments between two confirmations.
+/// Leaders become unreachable at different times between two confirmations.
 fn leaders_change(max_age_seconds: u32) {
     run(move || async move {
         let mut fleet = MediaFleet::new(5, 4, Table { max_age_seconds, ..Table::default() }).await;
@@ -168,8 +168,8 @@ fn the_lowest_maximum_age_outlasts_a_change_of_leader() {
     leaders_change(*MAX_AGE_SECONDS.start());
 }
 
-// CA-11 takes seven tests: the local view and its report (here); its order; its end; the address of a GOAWAY; a killed
-// relay; make before break; the bound on moves.
+// CA-11 is covered by seven tests: the local view and its report (here); its order; its end; the address of a GOAWAY; a
+// killed relay; make before break; the bound on moves.
 #[test]
 fn a_local_loss_counts_at_once_and_reaches_the_next_snapshot() {
     run(|| async {

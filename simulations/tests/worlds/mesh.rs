@@ -1,10 +1,10 @@
-//! A mesh of many servers, in a short form for debug builds: `simulations mesh` runs the whole.
+//! A short version of the large mesh simulation, for debug builds. `simulations mesh` runs the full version.
 
 use std::time::Duration;
 
 use postroad_simulations::mesh::{Plan, Scenario, run, run_all, table};
 
-/// More servers than each has probers.
+/// This exceeds the number of probers per server.
 const SERVERS: usize = 32;
 
 fn plan(scenario: Scenario, servers: usize, period_s: u64) -> Plan {

@@ -1,4 +1,4 @@
-//! The simulated network does what its conditions say, and its TCP ends as the system's does.
+//! Tests that the simulated network applies its path conditions, and that its TCP connections close like real ones.
 
 use std::{
     future::poll_fn,
@@ -33,7 +33,7 @@ fn send(socket: &dyn UdpSocket, to: SocketAddr, contents: &[u8], segment_size: O
     socket.try_send(&Transmit { destination: to, ecn: None, contents, segment_size, src_ip: None }).unwrap();
 }
 
-/// The next buffer and its stride, if one comes within a second.
+/// The next buffer and its stride, if one arrives within a second.
 async fn receive(socket: &dyn UdpSocket) -> Option<(Vec<u8>, usize)> {
     let mut buffer = [0; 4_096];
     let mut meta = [RecvMeta::default()];
@@ -153,7 +153,7 @@ async fn a_crash_fails_every_socket_of_that_incarnation() {
     assert!(receive(&*new).await.is_some(), "the next incarnation has the address");
 }
 
-/// Reads what is there: nothing is an end of file.
+/// Reads the available bytes. An empty result means end of file.
 async fn read(stream: &mut TcpStream) -> io::Result<Vec<u8>> {
     let mut buffer = [0; 100];
     poll_fn(|context| stream.read.poll_readable(context)).await?;

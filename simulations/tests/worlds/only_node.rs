@@ -1,4 +1,4 @@
-//! A strict workload that names one node: it has no lease, and still never runs twice.
+//! Tests a strict workload that is restricted to one node. It has no lease, but must still never run twice.
 
 use std::time::Duration;
 
@@ -36,7 +36,7 @@ async fn set(world: &World, spec: WorkloadSpec) {
     change(world, WorkloadAction::Put { name: api(), spec: Box::new(spec), changed }).await;
 }
 
-/// Waits for a condition, while no two replicas run. The simulation itself looks for that only under a lease.
+/// Waits for a condition while asserting that at most one replica runs. The simulation only checks that under a lease.
 async fn alone_until(world: &World, what: &str, limit: u64, is: impl Fn() -> bool) -> Duration {
     until(what, seconds(limit), || {
         assert!(places(world).len() <= 1, "two replicas run before {what}");
@@ -110,7 +110,7 @@ fn it_outlasts_a_cut_and_returns_after_a_reboot_without_a_control_node() {
     });
 }
 
-/// The replica on `web` has just got a lease, and `db` is its second node.
+/// The replica on `web` has just acquired a lease, and `db` is its second node.
 async fn leased_in_place(seed: u64) -> World {
     let world = alone(seed).await;
     add_second_node(&world).await;
@@ -192,7 +192,7 @@ fn an_old_or_silent_keeper_gets_the_full_wait() {
             add_second_node(&world).await;
             let took = confirmed(&world, OUTLIVES_NODE + seconds(20)).await;
             assert!(took > seconds(9 * 60), "{took:?}");
-            // The kernel has killed the silent keeper at its deadline, and its replica with it.
+            // The kernel killed the unresponsive keeper and its replica at the keeper's deadline.
             assert!(is_silent || world.replicas.started() == 1);
         });
     }
@@ -211,7 +211,7 @@ fn a_replica_that_leaves_its_new_lease_has_a_distant_deadline_again() {
     });
 }
 
-// The deadline of its old keeper is minutes away, whatever the node has heard or stored by then.
+// The old keeper's deadline is minutes away, regardless of what the node has received or stored in the meantime.
 #[test]
 fn no_other_node_starts_it_while_it_may_outlast_its_new_lease() {
     for (seed, after_ms, loses_worker) in [(462, 0, false), (468, 0, true), (469, 30, true), (470, 8_000, false)] {
@@ -270,7 +270,8 @@ fn back_on_one_node_it_leaves_its_lease_without_a_restart() {
     });
 }
 
-// The holder is not the node that is left, and stops slowly, with or without the news from a control node.
+// The lease holder is not the node that remains in the workload. It stops slowly, with or without being notified by a
+// control node.
 #[test]
 fn the_lease_ends_only_after_the_replica_of_another_node() {
     for is_cut in [false, true] {
@@ -300,7 +301,7 @@ fn another_only_node_waits_for_the_proof_that_the_first_is_empty() {
         world.fabric.heal();
         alone_until(&world, "it has moved", 60, || places(&world) == [host(DB)]).await;
 
-        // A proven stop is such a proof too.
+        // A confirmed stop also proves that the old replica is gone.
         order(&world, ReplicaOrder::Stop).await;
         alone_until(&world, "it has stopped", 30, || record(&world).stopped.is_some()).await;
         cut(&world, DB, &[AMS, FRA, PAR, WEB], true);

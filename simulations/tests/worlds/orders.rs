@@ -1,4 +1,4 @@
-//! Certificates by ACME on whole nodes, from an authority that fails, under leaders that change.
+//! Tests ACME certificate orders on complete nodes, with a failing CA and changing leaders.
 
 use std::{sync::Arc, time::Duration};
 
@@ -34,7 +34,7 @@ struct Fleet {
 }
 
 impl Fleet {
-    /// Three control nodes and two others, once each name has its certificate.
+    /// Creates three control nodes and two plain nodes, and waits until each name has its certificate.
     async fn new(seed: u64, lifetime: Duration) -> Self {
         let mut world = World::new(seed, PathCondition::default(), None);
         for (index, name) in ["ams", "fra", "par", "nyc", "web"].into_iter().enumerate() {
@@ -54,7 +54,7 @@ impl Fleet {
         fleet
     }
 
-    /// Lets seconds pass until a condition holds. No trouble is an excuse here: no certificate may ever expire.
+    /// Advances second by second until a condition holds. No certificate may ever expire here, whatever the fault.
     async fn until(&mut self, what: &str, limit_seconds: u64, is: impl Fn(&Self) -> bool) {
         for _ in 0..limit_seconds {
             self.site.serve(&self.world);
@@ -69,7 +69,7 @@ impl Fleet {
         panic!("not within {limit_seconds} s: {what}\n{:#?}", self.state().certificates);
     }
 
-    /// Whether each name has had so many certificates, and its nodes have the last.
+    /// Whether at least `count` certificates were issued for each name, and its nodes have the latest.
     fn all_hold(&self, count: usize) -> bool {
         NAMES.iter().all(|(name, _)| self.holds(name, count))
     }
@@ -100,7 +100,7 @@ impl Fleet {
         self.until("a new certificate", 20, |fleet| fleet.holds(SHOP, count)).await;
     }
 
-    /// Returns the leader while it waits for a validation that takes so long.
+    /// Starts a validation that lasts for `takes`, and returns the leader that is waiting for it.
     async fn validating(&mut self, takes: Duration) -> usize {
         self.site.authority.fail(AuthorityFault::SlowValidation, takes);
         self.renew(SHOP).await;
@@ -136,7 +136,7 @@ fn renewals_outlast_an_outage_and_leave_no_key_in_a_recording() {
             assert!(!shown.contains(&key) && !file.bytes.contains(&RecordingFile::to_hex(key.as_bytes())));
         }
 
-        // Other entries of the log give the actors no turn.
+        // Unrelated log entries do not wake the actors.
         let before = fleet.turns();
         fleet.world.token(Role::Node, seconds(60)).await.unwrap();
         sleep(seconds(10)).await;
@@ -192,11 +192,11 @@ fn a_deactivated_or_retired_account_is_replaced_and_a_failed_actor_orders_again(
 #[test]
 fn a_certificate_is_renewed_in_time_although_its_order_loses_the_leader() {
     run(|| async {
-        // Half of this is just enough for the lease of the lost order, and for the pause after it.
+        // Half of this lifetime is just enough for the lease of the lost order and the backoff after it.
         let mut fleet = Fleet::new(704, seconds(540)).await;
         fleet.site.authority.fail(AuthorityFault::SlowValidation, seconds(400));
         fleet.until("a renewal", 280, |fleet| fleet.site.authority.is_validating()).await;
-        // It goes on with its order while the others elect another leader.
+        // The old leader continues its order while the others elect a new leader.
         let leader = fleet.world.leader().unwrap();
         for other in (0..fleet.world.hosts.len()).filter(|other| *other != leader) {
             for (from, to) in [(leader, other), (other, leader)] {

@@ -1,4 +1,4 @@
-//! What clients see when something is down: the tables in `docs/recovery.md` and `docs/reference/links.md`.
+//! Tests what clients see during outages, as listed in the tables in `docs/recovery.md` and `docs/reference/links.md`.
 
 use std::time::Duration;
 
@@ -24,7 +24,7 @@ use crate::{
 
 const FRA: usize = 1;
 
-/// Makes two more hosts voters, and returns them.
+/// Adds two more voting control nodes, and returns their hosts.
 async fn add_controls(fleet: &mut Fleet) -> [usize; 2] {
     let added = ["ber", "cph"].map(|name| fleet.world.add(HostPlan { name, role: Role::Control }));
     for index in added {
@@ -49,7 +49,7 @@ async fn flow_on(fleet: &mut Fleet, relay: usize) -> Flow {
     }
 }
 
-/// A new link is agreed, if need be after an election, and reaches its consumer.
+/// Asserts that a new link is committed, after an election if necessary, and reaches its consumer.
 async fn changes_work(fleet: &Fleet) {
     let added = within("the change is accepted", seconds(10), async {
         loop {
@@ -63,7 +63,8 @@ async fn changes_work(fleet: &Fleet) {
     until("the consumer has it", seconds(15), || fleet.node(fleet.web).relays().link(added).is_some()).await;
 }
 
-/// With no control node left to take a command, a node can only ask for what concerns itself.
+/// Asserts that changes are rejected. With no control node to take a command, a node can only request changes to
+/// itself.
 async fn changes_are_refused(fleet: &Fleet) {
     let leave = Action::NodeRemove { node: fleet.id(fleet.web) };
     let refusal = within("the refusal", seconds(10), propose_own(fleet.node(fleet.web).control(), leave)).await;
@@ -71,14 +72,14 @@ async fn changes_are_refused(fleet: &Fleet) {
     assert!(refusal.code == code::CONTROL_UNREACHABLE && refusal.message.contains("no control node"), "{refusal}");
 }
 
-/// The whole seconds until a connection is reset.
+/// The time until a connection is reset, in whole seconds.
 async fn reset_after(tcp: &mut TcpStream) -> u64 {
     let began = Instant::now();
     assert_eq!(within("the connection ends", seconds(90), ended(&mut *tcp.read)).await, End::Reset);
     began.elapsed().as_secs()
 }
 
-/// The same for a connection that is opened so much later.
+/// Like [`reset_after`], for a connection that is opened after a delay.
 async fn new_one_is_reset_after(fleet: &Fleet, later: Duration) -> u64 {
     sleep(later).await;
     let mut near = fleet.connect(NEAR_PORT).await;
@@ -86,8 +87,9 @@ async fn new_one_is_reset_after(fleet: &Fleet, later: Duration) -> u64 {
     reset_after(&mut near).await
 }
 
-// One relay of several. The local one is lost to the link's ends, so that its control node still takes changes.
-// RP-71, with the other tests of this file, one for each row of the table.
+// Outage: one relay of several. The local relay is only cut off from the link's ends, so that its control node still
+// accepts changes.
+// RP-71, together with the other tests of this file, one for each row of the table.
 #[test]
 fn without_one_relay_of_several_everything_goes_on_through_another() {
     for relay in [FRA, AMS] {
@@ -108,7 +110,7 @@ fn without_one_relay_of_several_everything_goes_on_through_another() {
     }
 }
 
-// A relay that was drained first.
+// Outage: a relay that was drained first.
 #[test]
 fn the_loss_of_a_drained_relay_is_not_felt() {
     run(|| async {
@@ -128,7 +130,7 @@ fn the_loss_of_a_drained_relay_is_not_felt() {
     });
 }
 
-// Every relay that both ends reach. The consumer reaches none, or one that the other end does not.
+// Outage: every relay that both ends can reach. The consumer reaches either no relay, or one that the target cannot.
 #[test]
 fn without_a_common_relay_connections_wait_and_are_then_reset() {
     for reaches_one in [false, true] {
@@ -147,7 +149,7 @@ fn without_a_common_relay_connections_wait_and_are_then_reset() {
     }
 }
 
-// A minority of the control nodes. It is the leader, and its local relay carries the flow.
+// Outage: a minority of the control nodes. The lost node is the leader, and its local relay carries the flow.
 #[test]
 fn without_a_minority_of_the_control_nodes_everything_goes_on() {
     run(|| async {
@@ -163,9 +165,9 @@ fn without_a_minority_of_the_control_nodes_everything_goes_on() {
     });
 }
 
-// All control nodes, or their majority. There is no new link, route, revocation, enrolment, management or
-// grant.
-// RP-28, with `flows_old_and_new_need_no_control_plane`.
+// Outage: all control nodes, or a majority. No new links, routes, revocations, enrolments, management changes or grants
+// are possible.
+// RP-28, together with `flows_old_and_new_need_no_control_plane`.
 #[test]
 fn without_a_majority_of_the_control_nodes_links_work_until_the_lease_ends_and_nothing_changes() {
     run(|| async {
@@ -191,7 +193,7 @@ fn without_a_majority_of_the_control_nodes_links_work_until_the_lease_ends_and_n
         let has_reason = |refusal: &String| refusal.contains("no control node has led with a majority");
         assert!(refusals.iter().all(has_reason) && began.elapsed() < ms(10), "{refusals:#?}");
 
-        // The control node that is left prolongs no lease by itself.
+        // The remaining control node cannot extend a lease on its own.
         let ends = fleet.status(FRA).renewals.lease_ends;
         pass(&fleet, Duration::from_hours(71));
         within("the flow goes on", seconds(10), flow.echo()).await;
@@ -204,7 +206,7 @@ fn without_a_majority_of_the_control_nodes_links_work_until_the_lease_ends_and_n
     });
 }
 
-// All control nodes, and then a relay.
+// Outage: all control nodes, and then a relay.
 #[test]
 fn without_control_nodes_connections_still_leave_a_lost_relay() {
     run(|| async {
@@ -222,8 +224,8 @@ fn without_control_nodes_connections_still_leave_a_lost_relay() {
     });
 }
 
-// The only control node, whose local relay is the only one. A restart of 3 s fails no connection.
-// RP-4, with `a_pool_is_at_risk_until_two_relays_off_the_control_nodes_are_independent`.
+// Outage: the only control node, whose local relay is the only relay. A 3 s restart does not fail any connection.
+// RP-4, together with `a_pool_is_at_risk_until_two_relays_off_the_control_nodes_are_independent`.
 #[test]
 fn links_stop_with_a_control_node_that_has_the_only_relay() {
     run(|| async {
@@ -245,7 +247,7 @@ fn links_stop_with_a_control_node_that_has_the_only_relay() {
     });
 }
 
-// The target service.
+// Outage: the target service.
 #[test]
 fn connections_end_as_their_target_ends_them_and_new_ones_are_reset() {
     run(|| async {
@@ -261,7 +263,7 @@ fn connections_end_as_their_target_ends_them_and_new_ones_are_reset() {
     });
 }
 
-// The target node. Although relays answer that it is gone, a plain link's flows wait their minute.
+// Outage: the target node. A plain link's flows wait the full minute, although relays report that the node is gone.
 #[test]
 fn connections_to_a_lost_node_wait_and_are_then_reset() {
     run(|| async {
@@ -276,7 +278,7 @@ fn connections_to_a_lost_node_wait_and_are_then_reset() {
     });
 }
 
-// The target node, for a clean restart. The hold is limited.
+// Outage: a clean restart of the target node. New connections are held for a limited time.
 #[test]
 fn a_clean_restart_of_the_target_node_resets_open_connections_and_holds_new_ones() {
     run(|| async {

@@ -1,4 +1,5 @@
-//! Nodes whose processors are too small: they run late, take nobody for dead because of that, and extend no lease.
+//! Tests nodes that are short of CPU. They run late, but do not declare others dead because of it, and do not extend
+//! any lease.
 
 use std::{
     sync::{
@@ -30,17 +31,17 @@ use crate::{
     workload::{AMS, DB, FRA, PAR, WEB, api, change, cut, moved, place, running, spec, three_controls},
 };
 
-/// The processor that all nodes of the crowded fleet share. With a tenth more, a relay's death starves nobody.
+/// The CPU that all nodes of the overloaded fleet share. With 10% more, a relay crash does not starve any node.
 const CROWDED: Processor = Processor { number: 0, millicores: 400, wait_ms: (0, 0) };
 
-/// When the relay dies, within the second in which each flow is used once. A storm either feeds itself or does not begin,
-/// and any change of the code may spare one moment, so several are tried.
+/// When the relay dies, within the second in which each flow is used once. A reconnection storm either sustains itself
+/// or never starts, and any code change may avoid it at one particular time, so several times are tried.
 const DEATHS_AFTER: [Duration; 3] = [ms(0), ms(333), ms(667)];
 
-/// So many lost sessions are a storm. One node has three with the other relays.
+/// Losing this many sessions counts as a storm. A single node has three sessions with the other relays.
 const STORM_SESSIONS: u64 = 10;
 
-/// Has other programs keep a host's processor for 100 to 500 ms at a time.
+/// Makes other programs occupy a host's CPU for 100 to 500 ms at a time.
 fn make_late(world: &World, index: usize) {
     world.fabric.set_processor(host(index), Some(Processor { number: index, millicores: 1_000, wait_ms: (100, 500) }));
 }
@@ -49,17 +50,17 @@ fn grace(world: &World, index: usize) -> Duration {
     world.hosts[index].node.as_ref().unwrap().context().clock.grace()
 }
 
-/// How many sessions these relays and all plain nodes have begun with these relays so far.
+/// The number of sessions that these relays and all plain nodes have opened with these relays so far.
 fn sessions_begun(world: &World, relays: &[usize]) -> u64 {
     let ids = || relays.iter().map(|relay| world.hosts[*relay].id.unwrap());
     let hosts =
         world.hosts.iter().enumerate().filter(|(index, host)| host.role == Role::Node || relays.contains(index));
     let sessions = hosts.flat_map(|(_, host)| ids().filter_map(move |relay| session_of(host, relay)));
-    // The upper half counts the node's starts. A session that has ended counts as its successor.
+    // The upper half of the generation counts node starts. A closed session counts as if its successor had opened.
     sessions.map(|session| u64::from(session.generation.0 as u32) + u64::from(!session.is_up())).sum()
 }
 
-/// Has a byte echoed every second, until that fails.
+/// Echoes one byte per second until that fails.
 async fn keep_using(mut flow: TcpStream, echoes: Arc<AtomicU64>) {
     while send(&mut *flow.write, 1, 0, 1).await.is_ok() && receive(&mut *flow.read, 1, 0, 1).await.is_ok() {
         echoes.fetch_add(1, Ordering::Relaxed);
@@ -67,12 +68,12 @@ async fn keep_using(mut flow: TcpStream, echoes: Arc<AtomicU64>) {
     }
 }
 
-/// What has become of a fleet on one small processor after the death of a relay.
+/// The state of a fleet that shares one small CPU after a relay has died.
 struct Aftermath {
     flows_lost: usize,
-    /// Those with the other relays.
+    /// Sessions lost with the other relays.
     sessions_lost: u64,
-    /// When its flows were as quick and its datagrams as few as before, if that was within a minute.
+    /// When flow latency and datagram rate returned to their previous levels, if that took less than a minute.
     at_rest_after: Option<Duration>,
 }
 
@@ -129,7 +130,7 @@ fn a_crowded_fleet_comes_to_rest_after_the_death_of_a_relay() {
     assert_nothing_is_lost(Duration::ZERO);
 }
 
-// The fleet's rest proves something only in a world that has a storm without the grace.
+// A stable fleet is only meaningful if the same scenario causes a storm without the grace period.
 #[test]
 fn the_same_fleet_loses_sessions_if_its_nodes_ignore_their_lateness() {
     let is_storm = |&after: &Duration| {
@@ -143,7 +144,7 @@ fn the_same_fleet_loses_sessions_if_its_nodes_ignore_their_lateness() {
     assert_nothing_is_lost(after.expect("no death of a relay has begun a storm"));
 }
 
-// A node whose pings time out before five of them have come back late gets no grace, and loses its sessions.
+// A node whose pings time out before five of them have returned late gets no grace period, and loses its sessions.
 #[test]
 fn a_death_at_another_moment_loses_no_flow_and_begins_no_storm() {
     for &after in &DEATHS_AFTER[1..] {
@@ -187,7 +188,7 @@ fn three_late_hosts_keep_their_flows_and_their_strict_replica() {
     });
 }
 
-/// Cuts the holder of a lease off after so long, and returns how long its replica runs on. Another node takes it over.
+/// Cuts off a lease holder after `cut_after`, and returns how long its replica keeps running. Another node takes over.
 async fn runs_on_for(is_late: bool, cut_after: Duration) -> Duration {
     let world = running(511).await;
     if is_late {
@@ -204,7 +205,7 @@ async fn runs_on_for(is_late: bool, cut_after: Duration) -> Duration {
 
 #[test]
 fn a_late_holder_that_is_cut_off_stops_no_later_than_an_idle_one() {
-    // The time depends on how long ago the last renewal was, so the cuts are spread over the time between two.
+    // The result depends on the time since the last renewal, so the cuts are spread over one renewal interval.
     const STEP: Duration = ms(250);
     run(|| async {
         let mut longest = [Duration::ZERO; 2];

@@ -1,4 +1,5 @@
-//! Packets fit every path with an MTU of 1,280, and a relay behind a narrower one costs no flow.
+//! Tests that packets fit every path with an MTU of 1,280, and that a relay behind a smaller MTU does not break any
+//! flow.
 
 use std::sync::{
     Arc,
@@ -9,13 +10,13 @@ use postroad_simulations::network::PathCondition;
 
 use crate::support::{Fleet, Flow, receive, run, seconds, send, until, within};
 
-/// A UDP payload that is enough for sessions and small probes, and not for a circuit's full packets.
+/// A UDP payload size that is enough for sessions and small probes, but not for a circuit's full packets.
 const NARROW_BYTES: usize = 1_200;
 
-/// The UDP payload of an MTU of 1,280 over IPv6.
+/// The UDP payload size for an MTU of 1,280 over IPv6.
 const SMALLEST_MTU_BYTES: usize = 1_232;
 
-/// Sends so many bytes over a flow, and verifies them.
+/// Sends `bytes` bytes over a flow, and verifies them.
 async fn transfer(flow: &mut Flow, bytes: usize) {
     let number = flow.number;
     let both = async {
@@ -25,7 +26,7 @@ async fn transfer(flow: &mut Flow, bytes: usize) {
     assert_eq!((sent.map_err(|error| error.kind()), got), (Ok(()), Ok(())));
 }
 
-// Its circuits move elsewhere, since the other relays still carry them.
+// The relay's circuits move, because the other relays still carry full packets.
 #[test]
 fn a_relay_that_begins_to_lose_full_packets_costs_no_flow() {
     run(|| async {
@@ -61,7 +62,7 @@ fn a_fleet_works_where_every_path_has_the_smallest_mtu() {
     });
 }
 
-// What was sent into the dead relay leaves the resend buffer as it was encrypted for the wide path.
+// Packets that were sent to the dead relay are resent exactly as they were encrypted for the path with the larger MTU.
 #[test]
 fn a_failover_to_a_narrower_path_loses_no_packet_for_its_size() {
     for icmp in [false, true] {
@@ -93,13 +94,13 @@ fn the_only_path_narrows_while_it_is_in_use() {
         transfer(&mut flow, 200_000).await;
         assert_eq!(lost.load(Ordering::Relaxed), 0);
 
-        // This is too little for any QUIC, so the packets go on over TCP.
+        // This is too small for any QUIC connection, so the packets fall back to TCP.
         fleet.narrow(fleet.relays[0], 1_000);
         transfer(&mut flow, 200_000).await;
     });
 }
 
-/// Counts the datagrams that paths drop from now on. In these worlds they drop only what is too large.
+/// Counts the datagrams that are dropped from now on. In these tests, only oversized datagrams are dropped.
 fn count_losses(fleet: &Fleet) -> Arc<AtomicUsize> {
     let lost = Arc::new(AtomicUsize::new(0));
     let counter = Arc::clone(&lost);

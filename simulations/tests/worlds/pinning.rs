@@ -1,5 +1,5 @@
-//! Snapshots that falsely revoke control nodes, from a stand-in for a stolen one: a local relay pins the agreed keys again,
-//! and a remote one is marked for re-enrolment.
+//! Tests snapshots from an impersonated, stolen control node that falsely revoke other control nodes. A local relay
+//! pins the committed keys again, and a remote relay is marked for re-enrolment.
 
 use std::{
     collections::BTreeMap,
@@ -44,7 +44,7 @@ async fn answer(offers: Offers, from: NodeId, request: ControlRequest) -> Contro
     offer.map_or(ControlResponse::Unchanged, |(_, signed)| ControlResponse::Snapshot(Box::new(signed)))
 }
 
-/// A node's snapshot, so far ahead, and with a control node revoked.
+/// A node's snapshot with its version advanced by `ahead`, and with a control node revoked.
 fn falsified(node: &NodeContext, ahead: u64, revoked: NodeId) -> ActiveSnapshot {
     let mut snapshot = ActiveSnapshot::clone(&node.snapshot().unwrap());
     snapshot.content.revoked_nodes.insert(revoked);
@@ -61,7 +61,7 @@ struct Case {
 }
 
 impl Case {
-    /// The stolen control node `ber` signs and does not vote, so `ams` alone is a majority.
+    /// The stolen control node `ber` can sign but does not vote, so `ams` alone is a quorum.
     async fn new(seed: u64, relays: usize) -> Self {
         let mut fleet = Fleet::new(seed, PathCondition::default(), relays).await;
         let ber = fleet.world.add(HostPlan { name: "ber", role: Role::Control });
@@ -98,7 +98,7 @@ impl Case {
         state.audit.iter().map(|line| line.what.clone()).filter(|what| what.contains("pinned")).collect()
     }
 
-    /// The marks, once there are so many.
+    /// Waits until `count` relays are marked, and returns their problems.
     async fn marked(&self, count: usize) -> Vec<Problem> {
         within(&format!("{count} relays are marked"), seconds(90), async {
             loop {
@@ -169,7 +169,7 @@ fn status_shows_the_manual_procedure_for_a_local_relay_of_an_older_release_that_
     });
 }
 
-// An older release has accepted such a policy and cannot pin the keys again. The update does.
+// An older release accepted such a policy and cannot pin the keys again. The updated release does so.
 #[test]
 fn a_local_relay_that_was_updated_pins_the_keys_that_its_stored_policy_revokes() {
     run(|| async {
@@ -202,7 +202,7 @@ fn a_remote_relay_that_trusts_no_control_node_is_marked_until_it_is_reenrolled()
         assert!(is_needed(&case.fleet.world.hosts[fra].name, true, &marks));
         flow.echo().await;
 
-        // One runs meanwhile, and the other does not.
+        // One relay is running during its re-enrolment, and the other is stopped.
         case.fleet.world.stop(par).await;
         for relay in [fra, par] {
             let invitation = case.fleet.world.reenrolment(case.fleet.id(relay), None).await.unwrap();

@@ -1,4 +1,4 @@
-//! Workloads with several replicas on whole nodes: they are replaced, changed in turn, and share the connections.
+//! Tests workloads with several replicas on complete nodes: replacement, rolling changes and load balancing.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -34,7 +34,7 @@ fn hosts(hosts: &[usize]) -> Vec<Host> {
 
 const TWO: Policy = Policy { replicas: 2, ..Policy::STRICT };
 
-/// A workload with as many replicas; `on` are the nodes that may run one.
+/// A workload with the replica count of `policy`. `on` lists the nodes that may run a replica.
 async fn running(seed: u64, on: &[usize], policy: Policy) -> World {
     let world = world_with(seed, &[PAR, WEB, DB]).await;
     let consumers = [AMS, WEB].map(|index| (world.hosts[index].id.unwrap(), format!("0.0.0.0:{INGRESS}")));
@@ -48,7 +48,7 @@ async fn running(seed: u64, on: &[usize], policy: Policy) -> World {
     world
 }
 
-// A lost node's replica is replaced, without one too many when the node returns.
+// A lost node's replica is replaced, and no surplus replica remains when the node returns.
 #[test]
 fn a_lost_replica_gets_another_node() {
     run(|| async {
@@ -57,7 +57,7 @@ fn a_lost_replica_gets_another_node() {
         world.kill(WEB);
         tokio::time::sleep(seconds(8)).await;
         world.start(WEB).await.unwrap();
-        // Its program still listens; the simulated network forgets the ports of all processes of the host.
+        // The program is still listening, but the simulated network forgets the ports of all of the host's processes.
         answer(&world, WEB);
         tokio::time::sleep(seconds(30)).await;
         assert_eq!((places(&world), world.replicas.started()), (hosts(&[WEB, DB]), 2), "a restart moves nothing");
@@ -127,7 +127,7 @@ fn a_restart_of_a_relay_moves_nothing_and_a_lost_node_leaves_the_routing_and_hea
     });
 }
 
-// No snapshot comes when the disk has room again, and no control node is left to ask for a report, so the node has to
+// No snapshot arrives when disk space is freed, and no control node is left to request a report, so the node has to
 // remember what it could not start.
 #[test]
 fn a_replica_that_met_a_full_disk_starts_soon_after_there_is_room() {
@@ -151,7 +151,7 @@ fn a_found_replica_of_a_removed_workload_is_stopped_and_then_no_longer_reported(
         world.replicas.set_ends_after(seconds(20));
         change(&world, WorkloadAction::Remove { name: api(), is_vouched: true }).await;
         tokio::time::sleep(seconds(2)).await;
-        // The next process finds the replica, and has no actor for it.
+        // The next process finds the replica, but has no actor for it.
         world.kill(DB);
         world.start(DB).await.unwrap();
         let own = || world.hosts[DB].node.as_ref().unwrap().components().workload.own();
@@ -161,7 +161,7 @@ fn a_found_replica_of_a_removed_workload_is_stopped_and_then_no_longer_reported(
     });
 }
 
-// Replicas go on while nobody can be reached, also without any control node.
+// Replicas keep running while their node is isolated, even without any control node.
 #[test]
 fn a_replica_that_is_cut_off_goes_on() {
     run(|| async {
@@ -172,11 +172,11 @@ fn a_replica_that_is_cut_off_goes_on() {
         world.crash(AMS);
         tokio::time::sleep(Duration::from_mins(5)).await;
         assert_eq!((places(&world), world.replicas.started()), (hosts(&[WEB, DB]), 2));
-        // The node starts its replica by what it knows, while no control node answers.
+        // The node starts its replica from its stored state while no control node responds.
         world.crash(DB);
         world.start(DB).await.unwrap();
         until("it is back", seconds(10), || places(&world).len() == 2).await;
-        // Without its node's process it goes on for a while, and not for ever.
+        // Without its node's process, a replica keeps running for a limited time.
         world.kill(DB);
         tokio::time::sleep(Duration::from_mins(5)).await;
         assert_eq!(places(&world), hosts(&[WEB, DB]));
@@ -185,7 +185,7 @@ fn a_replica_that_is_cut_off_goes_on() {
     });
 }
 
-// Connections that wait while nothing runs are answered, also if the workload has fewer or more replicas by then.
+// Connections that wait while no replica runs are served, even if the replica count has changed by then.
 #[test]
 fn waiting_connections_survive_a_change_of_the_count() {
     run(|| async {
@@ -214,7 +214,7 @@ async fn set(world: &World, edit: impl FnOnce(&mut WorkloadSpec)) {
     change(world, WorkloadAction::Put { name: api(), spec: Box::new(spec), changed: Some(known.changed) }).await;
 }
 
-/// Waits until only this host runs a replica, and returns how few there were meanwhile.
+/// Waits until only this host runs a replica, and returns the lowest replica count seen in the meantime.
 async fn alone_on(world: &World, index: usize) -> usize {
     let mut fewest = usize::MAX;
     until("it runs there alone", seconds(90), || {
@@ -226,7 +226,7 @@ async fn alone_on(world: &World, index: usize) -> usize {
     fewest
 }
 
-// In the mode available one replica always runs, while programs change, while it moves, and where nobody reaches it.
+// In available mode, a replica is always running during program changes, moves and network partitions.
 #[test]
 fn the_only_replica_overlaps_with_the_next_one() {
     run(|| async {
@@ -239,7 +239,7 @@ fn the_only_replica_overlaps_with_the_next_one() {
         let second = epoch();
         order(&world, ReplicaOrder::MoveTo(world.hosts[WEB].id.unwrap())).await;
         assert_eq!(alone_on(&world, WEB).await, 1);
-        // Whatever takes its writes can refuse the older ones.
+        // The epochs increase, so a service that takes the replica's writes can reject older replicas.
         assert!(first < second && second < epoch(), "{first:?} {second:?} {:?}", epoch());
         until("the move is over", seconds(30), || record(&world).lease.wanted == Wanted::Running).await;
         assert_eq!(answers(&world, AMS, 1).await, [WEB]);
@@ -251,7 +251,7 @@ fn the_only_replica_overlaps_with_the_next_one() {
     });
 }
 
-// AV-27 takes two tests: the moves (here); the summary.
+// AV-27 is covered by two tests: the moves (here); the summary.
 #[test]
 fn av27_priority_mode_and_a_new_order_move_a_workload_in_each_mode() {
     for policy in [Policy::STRICT, Policy::AVAILABLE, TWO] {
@@ -274,7 +274,7 @@ fn av27_priority_mode_and_a_new_order_move_a_workload_in_each_mode() {
     }
 }
 
-// A workload that is left on a node goes on there without a restart, and whoever reaches it.
+// A workload that is restricted to one node keeps running there without a restart, regardless of who can reach it.
 #[test]
 fn a_disabled_workload_stays_on_its_node() {
     run(|| async {
@@ -293,7 +293,7 @@ fn a_disabled_workload_stays_on_its_node() {
     });
 }
 
-/// The hosts that answer so many connections from one.
+/// Opens `count` connections from a host, and returns the hosts that respond.
 async fn answers(world: &World, from: usize, count: usize) -> Vec<usize> {
     let mut answered = Vec::new();
     let mut open = Vec::new();
@@ -305,8 +305,8 @@ async fn answers(world: &World, from: usize, count: usize) -> Vec<usize> {
     answered
 }
 
-// Connections are spread over the replicas, prefer the own node's, and avoid a lost one at once.
-// AV-40 takes three tests: new and open connections (here); the order; HTTP routes.
+// Connections are spread over the replicas, prefer the local replica, and immediately avoid a lost one.
+// AV-40 is covered by three tests: new and open connections (here); the order; HTTP routes.
 #[test]
 fn av40_connections_are_spread_over_the_replicas() {
     run(|| async {
@@ -329,7 +329,7 @@ fn av40_connections_are_spread_over_the_replicas() {
     });
 }
 
-// AV-60: replaced one after the other, and stopped and started as a whole.
+// AV-60: replicas are replaced one at a time, but stopped and started together.
 #[test]
 fn a_change_leaves_enough_replicas() {
     run(|| async {
@@ -358,7 +358,7 @@ fn a_change_leaves_enough_replicas() {
     });
 }
 
-// A node is drained in the middle of an update. Both finish, and a replica answers all the while.
+// A node is drained in the middle of an update. Both operations finish, and a replica responds throughout.
 #[test]
 fn a_drain_during_an_update_leaves_enough_replicas() {
     run(|| async {
@@ -376,7 +376,7 @@ fn a_drain_during_an_update_leaves_enough_replicas() {
     });
 }
 
-// The only replica becomes one of several without a pause, and connections to it go on.
+// Scaling up from one replica causes no downtime, and connections to that replica stay open.
 #[test]
 fn the_only_replica_goes_on_as_one_of_several() {
     run(|| async {
@@ -391,8 +391,8 @@ fn the_only_replica_goes_on_as_one_of_several() {
     });
 }
 
-// A replica with a lease goes on while only the control nodes are out of its reach. It may still run when its workload
-// has several replicas, and when it has one again: so that waits for its node.
+// A leased replica keeps running if it only loses the control nodes. It may therefore still run after the workload has
+// been scaled up and back down to one replica, so scaling down waits for its node.
 #[test]
 fn one_replica_again_waits_for_a_node_that_is_cut_off() {
     run(|| async {
@@ -417,7 +417,7 @@ fn one_replica_again_waits_for_a_node_that_is_cut_off() {
     });
 }
 
-// A removed node may have left a replica that runs on for a while. One replica again waits for its end.
+// A removed node may have left a replica that runs for a while. Scaling down to one replica waits until it has stopped.
 #[test]
 fn one_replica_again_waits_for_what_a_removed_node_has_left() {
     run(|| async {
@@ -432,8 +432,8 @@ fn one_replica_again_waits_for_what_a_removed_node_has_left() {
     });
 }
 
-// Several replicas become one without a stop. All stop before, since the one that is left has to have a lease, and
-// connections wait meanwhile.
+// The workload is scaled down to one replica without a stop command. All replicas stop first, because the remaining one
+// needs a lease, and connections wait in the meantime.
 #[test]
 fn several_replicas_become_one() {
     run(|| async {
@@ -456,7 +456,7 @@ fn several_replicas_become_one() {
     });
 }
 
-// A stop that comes before the nodes have taken over holds every replica.
+// A stop that arrives before the nodes have started the workload keeps every replica stopped.
 #[test]
 fn a_stop_right_after_the_start_holds_every_replica() {
     run(|| async {
@@ -472,7 +472,7 @@ fn a_stop_right_after_the_start_holds_every_replica() {
     });
 }
 
-// Whatever fails, each node has one replica at most, and in quiet times there are as many as asked for.
+// Under any failure, each node runs at most one replica. Once things settle, the requested number is running.
 #[test]
 fn the_count_is_right_after_any_trouble() {
     run(|| async {

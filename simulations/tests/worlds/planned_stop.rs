@@ -1,4 +1,4 @@
-//! Replicas that are slow to stop, and keepers that stand still, on whole nodes.
+//! Tests replicas that are slow to stop, and frozen keepers, on complete nodes.
 
 use postroad_cluster::workload::{WorkloadAction, change::ReplicaOrder, record::WorkloadSpec};
 use postroad_simulations::world::{World, host};
@@ -14,7 +14,7 @@ async fn set(world: &World, spec: WorkloadSpec) {
     change(world, WorkloadAction::Put { name: api(), spec: Box::new(spec), changed }).await;
 }
 
-/// Waits for the next replica, which is to run on that host once the last one has had its 25 s.
+/// Waits for the next replica, which must start on host `to` after the previous one has had its 25 s to stop.
 async fn replaced(world: &World, what: &str, to: usize) {
     let before = world.replicas.started();
     let took = until(what, seconds(32), || world.replicas.started() > before).await;
@@ -23,7 +23,7 @@ async fn replaced(world: &World, what: &str, to: usize) {
     sleep(seconds(5)).await;
 }
 
-// Whatever plans a stop, the replica gets the time that it needs, and no other one runs meanwhile.
+// For every kind of planned stop, the replica gets the time that it needs, and no other replica runs in the meantime.
 #[test]
 fn a_planned_stop_outlasts_the_lease() {
     run(|| async {
@@ -35,7 +35,7 @@ fn a_planned_stop_outlasts_the_lease() {
         replaced(&world, "another program", WEB).await;
         order(&world, ReplicaOrder::MoveTo(world.hosts[DB].id.unwrap())).await;
         replaced(&world, "a move", DB).await;
-        // From here on the node sees nothing of the workload, while other changes give it new snapshots.
+        // From here on, the workload is absent from the node's snapshots, while other changes give it new ones.
         drain(&world, DB, true).await;
         sleep(seconds(2)).await;
         drain(&world, FRA, true).await;

@@ -1,4 +1,4 @@
-//! Assignment and automatic rebalancing, while relays are killed, drained, loaded, cut off and flapping.
+//! Tests relay assignment and automatic rebalancing while relays are killed, drained, loaded, cut off and flapping.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -49,11 +49,11 @@ fn carriers(fleet: &Fleet) -> Vec<NodeId> {
     socket.circuits().into_iter().filter_map(|key| socket.status(key).ok()?.relay).collect()
 }
 
-/// A fleet whose control node is far, and has no circuit.
+/// A fleet whose control node is far away and carries no circuit.
 async fn near_and_far(seed: u64, near: usize) -> Fleet {
     let mut fleet = Fleet::new(seed, PathCondition::default(), near).await;
     set_paths(&fleet, AMS, far());
-    // A new start measures at once what would otherwise take most of a minute.
+    // A restart measures the paths immediately, which would otherwise take most of a minute.
     fleet.world.stop(fleet.web).await;
     fleet.start(fleet.web).await;
     let is_placed = || fleet.assigned_relays().len() == near && !carriers(&fleet).contains(&fleet.id(AMS));
@@ -69,12 +69,12 @@ fn problem(fleet: &Fleet, code: &str) -> Option<Problem> {
 enum Fault {
     Killed,
     Drained,
-    /// Its packets wait in a queue, and some are lost.
+    /// The relay's packets are queued, and some are lost.
     Loaded,
     CutOff,
 }
 
-/// Flows under faults. It checks that each flow lives, and that the faults justify each move of its circuit.
+/// Runs flows under faults. Checks that each flow survives, and that a fault justifies each move of its circuit.
 struct Watch {
     fleet: Fleet,
     flows: Vec<Flow>,
@@ -116,7 +116,7 @@ impl Watch {
         self.healed.insert(relay, Instant::now());
     }
 
-    /// Uses every flow once a second for so long.
+    /// Uses every flow once per second for `time`.
     async fn run(&mut self, time: Duration) {
         let end = Instant::now() + time;
         while Instant::now() < end {
@@ -140,7 +140,7 @@ impl Watch {
             let was_ill = |within| self.faults.contains_key(&from) || well_for(from) < within;
             let is_justified = match reason {
                 MoveReason::Nearer | MoveReason::Assigned if from == AMS => well_for(to) >= REBALANCE_AFTER,
-                // It has failed, and is not trusted yet; or it was slow, which takes a while to measure.
+                // The relay failed and is not trusted again yet, or it was slow, which takes a while to measure.
                 MoveReason::Nearer | MoveReason::Assigned => was_ill(seconds(300)),
                 _ => was_ill(seconds(5)),
             };
@@ -179,7 +179,7 @@ fn a_relay_that_is_killed_every_18_s_is_not_followed_back() {
     });
 }
 
-/// Each fault, and whether it comes and goes.
+/// Each fault, and whether it is intermittent.
 const FAULTS: [(Fault, bool); 5] = [
     (Fault::Killed, false),
     (Fault::Drained, false),
@@ -188,11 +188,11 @@ const FAULTS: [(Fault, bool); 5] = [
     (Fault::Killed, true),
 ];
 
-// Both near relays have a fault for 54 s, in every combination, and the far one always works.
+// Both near relays have a fault for 54 s, in every combination, while the far relay always works.
 #[test]
 fn no_flow_is_lost_and_no_move_lacks_a_reason_under_any_two_faults() {
     let mut all: Vec<_> = (0..5).flat_map(|first| (first..5).map(move |second| (first, second))).collect();
-    // The first three have every fault among them.
+    // The first three pairs together cover every fault.
     all.sort_by_key(|pair| ![(0, 2), (1, 3), (2, 4)].contains(pair));
     for (first, second) in all.into_iter().take(cases(3, 15)) {
         run(move || async move {
@@ -218,15 +218,15 @@ fn no_flow_is_lost_and_no_move_lacks_a_reason_under_any_two_faults() {
     }
 }
 
-// The period of 100 s is longer than the first waits, and than a fixed wait of 30 s would damp. Without the
-// doubling there would be 24 moves.
+// The period of 100 s is longer than the first backoff delays, and too long for a fixed delay of 30 s to dampen.
+// Without exponential backoff there would be 24 moves.
 #[test]
 fn a_relay_that_is_cut_off_every_100_s_is_followed_back_less_and_less() {
     run(|| async {
         let mut watch = Watch::new(351, 1).await;
         watch.flows.truncate(1);
         for _ in 0..12 {
-            // Too short to end a session: only the circuit notices it.
+            // The cut is too short to close a session, so only the circuit notices it.
             watch.begin(FRA, Fault::CutOff).await;
             watch.run(seconds(2)).await;
             watch.end(FRA).await;
@@ -240,8 +240,8 @@ fn a_relay_that_is_cut_off_every_100_s_is_followed_back_less_and_less() {
     });
 }
 
-// A relay gains capacity for seven pairs, and the link of one is deleted while its move waits.
-// RP-16, with `a_changed_spread_rebalances_and_an_update_pauses_that_but_no_repair`,
+// A relay gains capacity for seven pairs, and one pair's link is deleted while its move is pending.
+// RP-16, together with `a_changed_spread_rebalances_and_an_update_pauses_that_but_no_repair`,
 // `the_link_to_a_standby_follows_a_rebalancing` and
 // `rebalancing_pauses_during_an_update_while_flows_still_leave_a_drained_relay`.
 #[test]
@@ -275,7 +275,7 @@ fn open_flows_move_live_after_30_s_and_two_probes_at_a_time() {
     });
 }
 
-// The standby would refuse every tunnel, and its probes pass all the same.
+// The standby would reject every tunnel, but its probes still pass.
 #[test]
 fn the_link_to_a_standby_follows_a_rebalancing() {
     run(|| async {
@@ -309,7 +309,7 @@ fn the_link_to_a_standby_follows_a_rebalancing() {
     });
 }
 
-// RP-17, with `a_transient_condition_defers_a_move_for_30_s_doubling_to_5_min_and_is_no_failure`,
+// RP-17, together with `a_transient_condition_defers_a_move_for_30_s_doubling_to_5_min_and_is_no_failure`,
 // `a_failed_move_is_retried_after_5_min_or_at_once_by_an_operator`,
 // `a_relay_that_is_killed_every_18_s_is_not_followed_back` and
 // `open_flows_move_live_after_30_s_and_two_probes_at_a_time`.
@@ -344,7 +344,7 @@ fn a_move_to_a_relay_that_forwards_nothing_degrades_the_pool_until_it_is_retried
 fn rebalancing_pauses_during_an_update_while_flows_still_leave_a_drained_relay() {
     run(|| async {
         let mut fleet = near_and_far(354, 2).await;
-        // The run stays on this one node, since nothing restarts it.
+        // The update run stays on this one node, because nothing restarts it.
         let idle = fleet.world.add(HostPlan { name: "idle", role: Role::Node });
         fleet.world.run_releases(idle);
         fleet.world.run_releases(AMS);
@@ -413,7 +413,7 @@ fn a_restart_of_the_node_that_dials_ends_no_wait() {
     });
 }
 
-// RP-15, with `the_spread_is_kept_and_includes_a_relay_off_the_control_nodes` and
+// RP-15, together with `the_spread_is_kept_and_includes_a_relay_off_the_control_nodes` and
 // `an_upgrade_moves_a_link_from_the_local_relay_to_a_far_remote_one`.
 #[test]
 fn a_link_includes_a_relay_off_the_control_nodes_or_status_names_the_node_that_reaches_none() {

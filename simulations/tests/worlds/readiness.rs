@@ -1,4 +1,5 @@
-//! Workloads with a health check of their own: only replicas that pass it get connections, and others restart.
+//! Tests workloads with their own health check. Only replicas that pass it get connections, and the others are
+//! restarted.
 
 use std::{
     future::poll_fn,
@@ -21,7 +22,8 @@ use crate::{
     workload::{AMS, DB, INGRESS, PORT, WEB, api, change, connect, next_byte, spec, world_with},
 };
 
-/// A program that answers a request with how it is, and tells a silent client its host. Returns the switch for its health.
+/// A program that responds to a request with its health, and sends its host number to a client that sends nothing.
+/// Returns a flag that controls its health.
 pub(crate) fn program(world: &World, index: usize) -> Arc<AtomicBool> {
     let listener = world.hosts[index].applications.tcp_listen(SocketAddr::new(host(index).ip(), PORT)).unwrap();
     let is_healthy = Arc::new(AtomicBool::new(true));
@@ -41,7 +43,7 @@ pub(crate) fn program(world: &World, index: usize) -> Arc<AtomicBool> {
     switch
 }
 
-/// Adds a workload that `web` prefers to run, and to which `from` connects.
+/// Adds a workload that prefers to run on `web`, and to which `from` connects.
 async fn add(world: &World, policy: Policy, from: usize) {
     let consumers = [(world.hosts[from].id.unwrap(), format!("0.0.0.0:{INGRESS}"))].into();
     let health = Some("/up".to_owned());
@@ -51,15 +53,15 @@ async fn add(world: &World, policy: Policy, from: usize) {
     sleep(seconds(5)).await;
 }
 
-/// The host that answers a connection soon, if one does.
+/// The host that responds to a new connection within ten seconds, if any.
 async fn served_by(world: &World, from: usize) -> Option<usize> {
     Some(timeout(seconds(10), connect(world, from)).await.ok()??.1)
 }
 
-// The only replica takes 90 s to get ready. It keeps its lease, and gets no connection until then. When it is
-// ill later, it restarts.
-// AV-30 takes four tests: no connection before the check passes (here); which check that is; a container's own check; a
-// slot whose application hangs.
+// The only replica takes 90 s to become ready. It keeps its lease, and gets no connections until then. When it becomes
+// unhealthy later, it is restarted.
+// AV-30 is covered by four tests: no connection before the check passes (here); which check that is; a container's own
+// check; a slot whose application hangs.
 #[test]
 fn a_replica_keeps_its_lease_while_it_gets_ready() {
     run(|| async {
@@ -72,7 +74,7 @@ fn a_replica_keeps_its_lease_while_it_gets_ready() {
         is_healthy.store(true, Ordering::Relaxed);
         assert_eq!((served_by(&world, AMS).await, world.replicas.started()), (Some(WEB), 1));
 
-        // Until it has proved its revision, it is checked every second.
+        // Until the revision is proven, the replica is checked every second.
         sleep(seconds(62)).await;
         is_healthy.store(false, Ordering::Relaxed);
         let took = until("it restarts", seconds(75), || world.replicas.started() == 2).await;
@@ -81,7 +83,7 @@ fn a_replica_keeps_its_lease_while_it_gets_ready() {
     });
 }
 
-// AV-31: connections avoid a replica that is ill, even on their own host, and return once it passes its check.
+// AV-31: connections avoid an unhealthy replica, even on their own host, and return once it passes its check.
 #[test]
 fn connections_follow_the_replicas_that_are_healthy() {
     run(|| async {

@@ -1,4 +1,4 @@
-//! The moves that an operator asks for with `relay rebalance`, from the nodes' reports to the circuits' new relays.
+//! Tests the moves that `relay rebalance` requests, from the nodes' reports through to the circuits' new relays.
 
 use postroad_actors::relays::status::Relays;
 use postroad_cluster::{

@@ -1,4 +1,4 @@
-//! A fleet comes back: after a stop that outlasted every certificate, after a clock that was wrong, and after the loss of
+//! Tests that a fleet recovers from downtime that outlasted every certificate, from a wrong clock, and from the loss of
 //! most control nodes.
 
 mod clocks;
@@ -16,7 +16,7 @@ use crate::support::{AMS, Fleet, run, seconds, within};
 
 const DAY: Duration = Duration::from_hours(24);
 
-/// Every certificate has expired. The control node issues its own, and the others prove their keys to it.
+/// Every certificate has expired. The control node issues its own, and the others prove that they hold their keys.
 #[test]
 fn a_fleet_that_was_off_for_a_year_comes_back() {
     run(|| async {
@@ -25,7 +25,7 @@ fn a_fleet_that_was_off_for_a_year_comes_back() {
             fleet.crash(index);
             fleet.world.hosts[index].clock.suspend(360 * DAY);
         }
-        // A control node that comes last is waited for.
+        // The other nodes wait for a control node that starts last.
         for index in (0..fleet.world.hosts.len()).rev() {
             fleet.start(index).await;
             tokio::time::sleep(seconds(2)).await;
@@ -35,7 +35,7 @@ fn a_fleet_that_was_off_for_a_year_comes_back() {
     });
 }
 
-/// A removed node has a key that the cluster does not know any more.
+/// The cluster no longer knows the key of a removed node.
 #[test]
 fn a_removed_node_gets_no_certificate() {
     run(|| async {
@@ -69,7 +69,7 @@ async fn controls(seed: u64) -> World {
     world
 }
 
-/// Two of three control nodes are lost. The third one goes on alone, knows what was agreed, and takes others in.
+/// Two of three control nodes are lost. The third continues alone with all committed state, and admits new nodes.
 #[test]
 fn a_control_node_goes_on_alone_when_the_others_are_lost() {
     run(|| async {
@@ -101,7 +101,7 @@ fn a_control_node_goes_on_alone_when_the_others_are_lost() {
     });
 }
 
-/// A control node starts with a clock that is two days ahead. The others go on without it, and at their own time.
+/// A control node starts with a clock that is two days ahead. The others continue without it and keep their own time.
 #[test]
 fn one_clock_that_is_ahead_moves_no_other() {
     run(|| async {
@@ -123,7 +123,7 @@ fn one_clock_that_is_ahead_moves_no_other() {
     });
 }
 
-/// The only control node of a cluster was started with a clock that was a year ahead, and set right.
+/// The cluster's only control node was started with a clock that was a year ahead, and the clock was then corrected.
 #[test]
 fn a_time_that_was_ahead_is_set_back_on_request() {
     run(|| async {

@@ -1,4 +1,4 @@
-//! Hosts that take the place of their node again, with a new key.
+//! Tests re-enrolment, in which a host takes over its node's identity with a new key.
 
 use std::time::Duration;
 
@@ -26,9 +26,9 @@ fn twice(invitation: &Invitation) -> Invitation {
     Invitation { seeds: seeds.clone(), fingerprint: *fingerprint, secret: secret.clone(), name: name.clone() }
 }
 
-// Only from its own host, only once, and not for a control node's relay. The relay keeps its place.
-// A new session and a new flow through it alone prove the recovery.
-// RP-52, with `a_running_relay_keeps_its_identity_until_the_cluster_accepts_the_new_one` and
+// A relay can be re-enrolled only from its own host and only once, and a control node's relay cannot be. The relay
+// keeps its place in the cluster. A new session and a new flow through that relay alone prove the recovery.
+// RP-52, together with `a_running_relay_keeps_its_identity_until_the_cluster_accepts_the_new_one` and
 // `the_runbook_brings_a_fleet_back_from_every_loss`.
 #[test]
 fn a_reinstalled_relay_keeps_its_place() {
@@ -50,7 +50,7 @@ fn a_reinstalled_relay_keeps_its_place() {
         fleet.world.reenrol(fra, twice(&invitation)).await.unwrap();
         assert_eq!(fleet.world.reenrol(other, invitation).await.unwrap_err().code(), "TOKEN_USED");
         fleet.start(fra).await;
-        // Until the others have missed the old relay, their paths through it still look settled.
+        // Until the other nodes notice that the old relay is gone, their paths through it still look settled.
         sleep(seconds(10)).await;
         fleet.settled().await;
         let (old, new) = (&before.nodes[&id], &state(&fleet.world).nodes[&id]);
@@ -62,7 +62,7 @@ fn a_reinstalled_relay_keeps_its_place() {
     });
 }
 
-// A relay that runs keeps its identity through every refusal, and sessions follow its new one without a
+// A running relay keeps its identity after every rejected attempt, and sessions switch to its new identity without a
 // restart.
 #[test]
 fn a_running_relay_keeps_its_identity_until_the_cluster_accepts_the_new_one() {
@@ -108,7 +108,8 @@ fn a_running_relay_keeps_its_identity_until_the_cluster_accepts_the_new_one() {
     });
 }
 
-/// Whether `re-enroll` takes a relay without `--force` once its problems have lasted, and whether the leader hears it.
+/// Whether `re-enroll` accepts a relay without `--force` once its problems have persisted, and whether the leader is
+/// receiving its reports.
 async fn offered(fleet: &Fleet, relay: usize) -> (bool, bool) {
     for _ in 0..8 {
         fleet.fleet_status();
@@ -118,8 +119,8 @@ async fn offered(fleet: &Fleet, relay: usize) -> (bool, bool) {
     (is_needed(&fleet.world.hosts[relay].name, is_heard, &fleet.fleet_status().problems), is_heard)
 }
 
-// A marked relay is in `pinning.rs`.
-// RP-56, with `a_remote_relay_that_trusts_no_control_node_is_marked_until_it_is_reenrolled`,
+// `pinning.rs` tests a marked relay.
+// RP-56, together with `a_remote_relay_that_trusts_no_control_node_is_marked_until_it_is_reenrolled`,
 // `a_local_relay_refuses_a_false_policy_pins_the_agreed_keys_and_is_audited_every_ten_minutes_at_most` and
 // `a_reinstalled_relay_keeps_its_place`.
 #[test]
@@ -130,7 +131,7 @@ fn reenrolment_is_for_a_relay_that_is_offline_has_failed_or_has_an_expired_certi
         fleet.crash(par);
         assert_eq!(offered(&fleet, par).await, (true, false));
         fleet.world.fabric.name("par", fleet.world.hosts[fleet.db].host);
-        // Dials that have resolved the name before would still reach the relay.
+        // Dials that resolved the name earlier would still reach the relay.
         sleep(seconds(20)).await;
         fleet.start(par).await;
         assert_eq!(offered(&fleet, par).await, (true, true), "it runs, and nobody reaches it");
@@ -157,7 +158,7 @@ fn reenrolment_is_for_a_relay_that_is_offline_has_failed_or_has_an_expired_certi
     });
 }
 
-// RP-69, with `a_reinstalled_relay_keeps_its_place`,
+// RP-69, together with `a_reinstalled_relay_keeps_its_place`,
 // `the_command_follows_an_update_through_its_own_node_and_a_connection_stays_open`,
 // `a_bad_release_stops_at_the_first_node_and_the_hint_leads_on` and
 // `each_fault_of_a_relay_fails_its_own_check_first_and_gives_one_step_after_saving_the_evidence`.
@@ -183,7 +184,7 @@ fn a_relay_without_its_identity_is_another_one_and_an_old_flow_hides_a_refusal()
     });
 }
 
-// The old identity is refused within 90 s, although its host still runs. The new host has the links.
+// The old identity is rejected within 90 s, although its host is still running. The new host takes over the links.
 #[test]
 fn the_old_certificate_is_refused_after_a_reenrolment() {
     run(|| async {
@@ -204,7 +205,7 @@ fn the_old_certificate_is_refused_after_a_reenrolment() {
     });
 }
 
-/// The voters' promise is to the node's number, which the new host has too.
+/// The voters' promise is tied to the node id, which the new host shares with the old one.
 #[test]
 fn a_reinstalled_host_starts_no_replica_while_its_old_one_may_run() {
     run(|| async {

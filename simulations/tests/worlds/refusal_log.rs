@@ -1,4 +1,4 @@
-//! What a node logs of a relay that refuses its tunnels.
+//! Tests what a node logs about a relay that rejects its tunnels.
 
 use std::{
     io,
@@ -48,8 +48,8 @@ fn a_node_warns_at_the_first_refusal_reminds_each_minute_and_says_when_the_relay
         let writer = log.clone();
         let lines = tracing_subscriber::fmt().with_env_filter("postroad_actors::relays::circuits=info");
         let lines = lines.with_ansi(false).without_time().with_target(false).with_writer(move || writer.clone());
-        // The world has one thread, and other tests have others. With a single subscriber in the process, tracing would
-        // let the first thread that reaches a line decide for all whether it is logged.
+        // The simulation has one thread, and other tests run on other threads. With a single subscriber in the process,
+        // tracing would let the first thread that reaches a call site decide for all threads whether it is enabled.
         let _second = tracing::Dispatch::new(tracing::subscriber::NoSubscriber::default());
         let _logging = tracing::subscriber::set_default(lines.finish());
         let mut fleet = Fleet::new(430, PathCondition::default(), 0).await;

@@ -1,4 +1,4 @@
-//! A relay from its joining to its removal: pending, without the control nodes, protected, and removed.
+//! Tests the life cycle of a relay: pending after it joins, running without control nodes, protected, and removed.
 
 use std::{net::SocketAddr, time::Duration};
 
@@ -41,7 +41,7 @@ fn a_relay_is_pending_and_gets_nothing_until_nodes_have_reached_its_advertised_a
     run(|| async {
         let mut fleet = Fleet::new(370, PathCondition::default(), 0).await;
         let fra = fleet.world.add(HostPlan { name: "fra", role: Role::Relay });
-        // Its name leads to another host, as behind a wrong port forward. It reaches the control node all the same.
+        // The relay's name resolves to another host, as with a wrong port forward. It can still reach the control node.
         fleet.world.fabric.name("fra", fleet.world.hosts[fleet.db].host);
         fleet.world.join(fra).await.unwrap();
         sleep(seconds(40)).await;
@@ -50,7 +50,7 @@ fn a_relay_is_pending_and_gets_nothing_until_nodes_have_reached_its_advertised_a
         assert_eq!((pending.name.as_str(), pending.address.as_str()), ("fra", "fra:9443"));
         assert_eq!((fleet.fleet_status().relays.ready, fleet.assigned_relays()), (1, vec![fleet.id(AMS)]));
 
-        // Nodes reach it now, and no control node can agree on that.
+        // Nodes can reach the relay now, but no control node is running to commit that.
         fleet.crash(AMS);
         fleet.world.fabric.name("fra", fleet.world.hosts[fra].host);
         sleep(seconds(60)).await;
@@ -86,7 +86,7 @@ fn a_relay_that_most_nodes_cannot_reach_is_unreachable_and_unassigned_until_they
     });
 }
 
-/// What `relay remove` decides, so much later.
+/// The result of the `relay remove` check at a time `later` from now.
 fn removal(fleet: &Fleet, index: usize, later: Duration) -> Result<(), Refusal> {
     let (ams, id) = (fleet.node(AMS), fleet.id(index));
     let (facts, now) = (leader_facts(ams.control(), &ProblemAges::default()).unwrap(), ams.context().wall());
@@ -95,7 +95,7 @@ fn removal(fleet: &Fleet, index: usize, later: Duration) -> Result<(), Refusal> 
     ams.control().group().unwrap().state().check_relay_removal(id, &reports, heard, now.after(later))
 }
 
-// RP-48, RP-49, with `a_pool_is_explained_tested_and_diagnosed_and_its_relays_are_removed_safely`.
+// RP-48, RP-49, together with `a_pool_is_explained_tested_and_diagnosed_and_its_relays_are_removed_safely`.
 #[test]
 fn a_relay_is_removed_when_drained_or_when_its_policy_has_ended_and_never_as_a_last_path() {
     run(|| async {
@@ -112,7 +112,7 @@ fn a_relay_is_removed_when_drained_or_when_its_policy_has_ended_and_never_as_a_l
         let policy_ends = fleet.status(FRA).renewals.lease_ends.unwrap();
         fleet.crash(FRA);
         sleep(seconds(160)).await;
-        // Its successor has never heard the relay.
+        // The restarted leader has never heard from the relay.
         fleet.world.stop(AMS).await;
         sleep(seconds(200)).await;
         fleet.start(AMS).await;
@@ -173,7 +173,7 @@ fn a_relay_that_reconnects_is_audited_and_gets_every_change_while_links_of_absen
                 .any(|it| line.starts_with(&format!("relay fra ran on its last policy for {it} min, from 20")))
         };
         assert!(lines.len() == 1 && is_period(&lines[0]), "{lines:?}");
-        // The target node has yet to hear of any change.
+        // The target node has not learned of any change yet.
         assert!(before.is_some() && registered(&fleet, LinkId(1)) == before);
         flow.echo().await;
         fleet.open().await;
@@ -204,7 +204,7 @@ fn a_relay_that_has_lost_its_stored_policy_gets_it_again() {
     });
 }
 
-// Each policy carries the authority's signature for its signer's key, so no relay has a key to pin again.
+// Each policy carries the authority's signature on its signer's key, so no relay has to pin a new key.
 #[test]
 fn relays_accept_the_policy_of_a_signer_that_they_have_never_seen() {
     run(|| async {
@@ -229,8 +229,8 @@ fn relays_accept_the_policy_of_a_signer_that_they_have_never_seen() {
     });
 }
 
-// RP-57, with `each_fault_of_a_relay_fails_its_own_check_first_and_gives_one_step_after_saving_the_evidence` and
-// `a_pool_is_explained_tested_and_diagnosed_and_its_relays_are_removed_safely`.
+// RP-57, together with `each_fault_of_a_relay_fails_its_own_check_first_and_gives_one_step_after_saving_the_evidence`
+// and `a_pool_is_explained_tested_and_diagnosed_and_its_relays_are_removed_safely`.
 #[test]
 fn a_relay_renews_its_certificate_on_request_only_while_it_reaches_a_control_node() {
     run(|| async {
@@ -260,7 +260,7 @@ async fn answered_by(world: &World, limit: Duration) -> usize {
     within("an answer", limit, connect(world, PAR)).await.expect("it is served").1
 }
 
-// Without the protected relay's vote there would be no majority, and no path.
+// Without the protected relay there would be no quorum and no path.
 // RP-47, RP-53
 #[test]
 fn a_protected_relay_carries_and_votes_and_refuses_what_touches_its_host() {
@@ -334,7 +334,7 @@ fn relays_vote_on_a_database_server_unless_they_are_protected() {
     }
 }
 
-// The spread of a workload's links is 2, and there are three relays.
+// A workload's links have a spread of 2, and there are three relays.
 // RP-14
 #[test]
 fn the_links_of_a_workload_are_on_every_relay_at_once_and_a_standby_gets_no_traffic() {
@@ -355,7 +355,7 @@ fn the_links_of_a_workload_are_on_every_relay_at_once_and_a_standby_gets_no_traf
     });
 }
 
-// No control node says that the node is lost.
+// The loss of the node is detected without being reported by a control node.
 // RP-36
 #[test]
 fn connections_turn_to_other_replicas_when_the_relays_drop_a_node() {

@@ -1,4 +1,4 @@
-//! Relays under load: what they refuse, and how much they are measured to forward.
+//! Tests relays under load: what they reject, and how their forwarding capacity is measured.
 
 use std::sync::{Arc, Mutex};
 
@@ -61,13 +61,13 @@ async fn metered(seed: u64) -> (Fleet, Arc<Meter>, Vec<Flow>) {
 }
 
 async fn flows_on(fleet: &Fleet, relay: usize) -> u64 {
-    // An actor's published state may be a tenth of a second old.
+    // An actor's published state may be up to 100 ms old.
     sleep(ms(200)).await;
     let circuits = fleet.circuits(fleet.web).into_iter().filter(|circuit| circuit.relay == Some(fleet.id(relay)));
     circuits.map(|circuit| circuit.flows).sum()
 }
 
-// RP-20, with `a_reserved_link_is_refused_last_and_service_resumes_with_the_resources`.
+// RP-20, together with `a_reserved_link_is_refused_last_and_service_resumes_with_the_resources`.
 #[test]
 fn a_relay_that_is_short_of_anything_keeps_its_flows_and_new_ones_open_elsewhere() {
     let cpu = Resources { cpu_percent: 95, ..Resources::default() };
@@ -92,7 +92,7 @@ fn a_relay_that_is_short_of_anything_keeps_its_flows_and_new_ones_open_elsewhere
     }
 }
 
-// The relay that is left has the load of both, and the dead one is still in the pool.
+// The remaining relay carries the load of both, and the dead relay is still in the pool.
 #[test]
 fn a_relay_that_is_short_of_cpu_admits_a_node_that_has_no_other() {
     run(|| async {
@@ -140,7 +140,7 @@ fn a_reserved_link_is_refused_last_and_service_resumes_with_the_resources() {
     });
 }
 
-// A database that runs as a workload.
+// This models a database that runs as a workload.
 #[test]
 fn a_reserved_workload_is_refused_last_and_its_replica_is_not_restarted_for_that() {
     run(|| async {

@@ -1,4 +1,4 @@
-//! Relays that die, fall silent in one direction, or lose their control nodes.
+//! Tests relays that die, become unreachable in one direction, or lose their control nodes.
 
 use std::time::Duration;
 
@@ -36,8 +36,8 @@ async fn swallow(fleet: &mut Fleet, to_relay: bool) {
     within("the flow goes on", seconds(2), flow.echo()).await;
 }
 
-// Packets between node and relay are dropped in one direction, after the handshake: both ends notice within 5
-// s, `status` does not say "up", and the flow goes on elsewhere.
+// After the handshake, packets between a node and a relay are dropped in one direction. Both ends notice within 5 s,
+// `status` does not show "up", and the flow continues on another relay.
 #[test]
 fn a_one_way_path_is_no_path() {
     run(|| async {
@@ -47,7 +47,7 @@ fn a_one_way_path_is_no_path() {
     });
 }
 
-/// The carrying relay vanishes under a busy flow; the longest wait of the application.
+/// Removes the relay that carries a busy flow, and returns the application's longest stall.
 async fn stall(fleet: &mut Fleet, killed: bool) -> Duration {
     let mut flow = fleet.open().await;
     let relay = fleet.current_relay();
@@ -72,8 +72,8 @@ async fn stall(fleet: &mut Fleet, killed: bool) -> Duration {
     slowest
 }
 
-// With three relays the nearest is killed, then black-holed: open flows stall under 150 and 300 ms, and a new flow
-// opens within 2 s.
+// With three relays, the nearest is killed and then black-holed. Open flows stall for less than 150 ms and 300 ms
+// respectively, and a new flow opens within 2 s.
 #[test]
 fn a_relay_that_vanishes_is_hardly_felt() {
     run(|| async {
@@ -84,15 +84,15 @@ fn a_relay_that_vanishes_is_hardly_felt() {
             let slowest = stall(&mut fleet, false).await;
             assert!(slowest < ms(300), "black-holed, round {round}: {slowest:?}");
         }
-        // The node has seen the same.
+        // The node's own statistics show the same stalls.
         let stalls = fleet.status(fleet.web).flows.stalls;
         assert!(stalls.iter().map(|stall| stall.count).sum::<u64>() >= 8, "{stalls:?}");
         assert!(stalls.iter().all(|stall| stall.within_ms[&300] == stall.count && stall.sum_us > 0), "{stalls:?}");
     });
 }
 
-/// Flows over paths that lose 1 % and reorder packets: one that is idle most of the time, two that exchange messages
-/// all along, and one that sends much now and then. Returns how often circuits moved meanwhile, and why.
+/// Runs flows over paths with 1% loss and reordering. One flow is mostly idle, two exchange messages continuously, and
+/// one sends occasional bursts. Returns how often circuits moved, and why.
 async fn rough(seed: u64, duration: Duration) -> Vec<String> {
     let lossy = PathCondition { delay: ms(2), jitter: ms(4), loss: 0.01, ..PathCondition::default() };
     let mut fleet = Fleet::new(seed, lossy, 2).await;
@@ -141,7 +141,7 @@ async fn rough(seed: u64, duration: Duration) -> Vec<String> {
     if moves(&fleet) == before { vec![] } else { [fleet.web, fleet.db].into_iter().map(why).collect() }
 }
 
-// Lost and late packets are no reason to move.
+// Lost and late packets do not cause a move.
 #[test]
 fn loss_and_jitter_move_nothing() {
     for seed in [70, 170].into_iter().take(crate::support::cases(1, 2)) {
@@ -149,7 +149,7 @@ fn loss_and_jitter_move_nothing() {
     }
 }
 
-// Relay 1 of 3 is killed under 200 flows. All go on; nothing new goes to it until it has proven itself.
+// Relay 1 of 3 is killed under 200 flows. All flows continue, and it gets no new ones until it has proven itself.
 #[test]
 fn a_dead_relay_is_not_chosen_until_it_has_proven_itself() {
     run(|| async {
@@ -181,9 +181,9 @@ fn a_dead_relay_is_not_chosen_until_it_has_proven_itself() {
     });
 }
 
-// A relay that was away for a second resets the sessions of its former life, so that its nodes are
-// back within a fraction of a second, registrations and channels included.
-// RP-2, with `a_dead_relay_is_not_chosen_until_it_has_proven_itself` and
+// A relay that was down for a second resets the sessions of its previous process, so that its nodes reconnect within a
+// fraction of a second, including their registrations and channels.
+// RP-2, together with `a_dead_relay_is_not_chosen_until_it_has_proven_itself` and
 // `the_links_of_a_workload_are_on_every_relay_at_once_and_a_standby_gets_no_traffic`.
 #[test]
 fn nodes_of_a_restarted_relay_are_back_at_once() {
@@ -214,14 +214,14 @@ fn nodes_of_a_restarted_relay_are_back_at_once() {
     });
 }
 
-// The path between a relay and the control nodes is cut for ten minutes: no flow moves or ends, new ones are
-// admitted there.
+// A relay is cut off from the control nodes for ten minutes. No flow moves or closes, and the relay still admits new
+// flows.
 #[test]
 fn a_relay_without_control_nodes_goes_on() {
     run(|| async {
         let mut fleet = Fleet::new(8, PathCondition::default(), 1).await;
         let fra = fleet.relays[1];
-        // The relay of the control node is far, so that the other one carries.
+        // Make the control node's relay distant, so that the other relay carries the flows.
         for index in [fleet.web, fleet.db] {
             let (ams, host) = (fleet.world.hosts[AMS].host, fleet.world.hosts[index].host);
             let far = PathCondition { delay: ms(30), ..PathCondition::default() };
@@ -230,7 +230,7 @@ fn a_relay_without_control_nodes_goes_on() {
         }
         crate::support::until_slowly("the near relay carries", seconds(60), || fleet.current_relay() == fra).await;
         let mut flows = vec![fleet.open().await];
-        // An actor's published state may be a tenth of a second old.
+        // An actor's published state may be up to 100 ms old.
         tokio::time::sleep(ms(200)).await;
         let (moves, admitted) = (fleet.circuit().map(|circuit| circuit.moves), fleet.service(fra).counters.admitted);
         fleet.cut_both(AMS, fra, true);
@@ -250,8 +250,8 @@ fn a_relay_without_control_nodes_goes_on() {
     });
 }
 
-// A link is tested by its nodes alone: its latency, its throughput, and how a flow survives the loss of its relay,
-// which the testing node simulates. A node that may not open tunnels may not test either.
+// A link test involves only the link's nodes. It measures latency, throughput, and how a flow survives a relay loss
+// that the testing node simulates. A node that may not open tunnels may not run a test either.
 #[test]
 fn a_link_test_shows_a_stall_and_loses_nothing() {
     run(|| async {

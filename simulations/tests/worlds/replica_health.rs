@@ -1,4 +1,5 @@
-//! What a node does with a replica that is unhealthy, never comes up or keeps exiting, and what the leader hears of it.
+//! Tests how a node handles a replica that is unhealthy, never becomes ready or keeps exiting, and what it reports to
+//! the leader.
 
 use std::{future::poll_fn, io::IoSlice, net::SocketAddr, sync::atomic::Ordering};
 
@@ -48,7 +49,7 @@ async fn update(world: &World, program: &SimProgram) {
     change(world, WorkloadAction::Put { name: api(), spec: Box::new(spec), changed: Some(known.changed) }).await;
 }
 
-/// What the leader has last heard from a host.
+/// The replica condition that a host last reported to the leader.
 fn heard(world: &World, index: usize) -> ReplicaCondition {
     let registry = &world.hosts[AMS].node.as_ref().unwrap().context().registry;
     let (planner, _) = registry.find::<Planner, ()>("node/planner").unwrap().published().unwrap();
@@ -61,7 +62,7 @@ async fn proven(world: &World) {
     until("the rollout ends", seconds(90), is_done).await;
 }
 
-/// The whole answer to a request from a host.
+/// Sends a request from a host, and returns the complete response.
 async fn request(world: &World, from: usize) -> String {
     let address = SocketAddr::new(host(from).ip(), INGRESS);
     let mut tcp = world.hosts[from].applications.tcp_connect(address).await.unwrap();
@@ -130,7 +131,7 @@ fn a_revision_that_turns_unhealthy_after_40_s_is_rolled_back_within_5_s() {
     }
 }
 
-// Without any control node, and although the replica takes long to stop.
+// This must hold without any control node, and although the replica is slow to stop.
 #[test]
 fn an_unhealthy_replica_gets_no_new_work() {
     run(|| async {
@@ -154,7 +155,7 @@ fn an_unhealthy_replica_gets_no_new_work() {
     });
 }
 
-// A program that is told to stop may drop what it accepts afterwards, so it gets nothing.
+// A program that has been told to stop may drop connections that it accepts afterwards, so it gets no new ones.
 #[test]
 fn a_replica_that_is_replaced_loses_no_request() {
     for (seed, policy) in [(926, Policy::STRICT), (927, TWO)] {

@@ -1,4 +1,4 @@
-//! A fleet at rest: what its nodes send, and that silence costs no failover and hides no dead link.
+//! Tests an idle fleet: how much its nodes send, and that being idle neither slows failover nor hides a dead link.
 
 use std::{
     net::SocketAddr,
@@ -25,13 +25,13 @@ use crate::support::{
     AMS, End, FAR_PORT, Fleet, Flow, NEAR_PORT, cases, ended, ms, run, seconds, until, until_slowly, within,
 };
 
-/// Longer than a circuit measures its relays after a change.
+/// Longer than the time for which a circuit measures its relays after a change.
 const COMES_TO_REST: Duration = seconds(40);
 
 /// Long enough for two renewals of the snapshot's lease.
 const COUNTED: Duration = seconds(120);
 
-/// The headers of IPv4 and UDP, which a provider bills too.
+/// The size of the IPv4 and UDP headers, which providers also bill for.
 const HEADERS_BYTES: u64 = 28;
 
 /// What one host has sent.
@@ -39,13 +39,13 @@ const HEADERS_BYTES: u64 = 28;
 struct Sent {
     packets: u64,
     bytes: u64,
-    /// Probes of circuits, and answers to them.
+    /// Circuit probes and their responses.
     probes: u64,
-    /// Moments at which its timers fired.
+    /// The number of times that its timers woke it.
     wake_ups: u64,
 }
 
-/// Counts what hosts send once the fleet has come to rest.
+/// Counts what hosts send once the fleet is idle.
 async fn sent_at_rest<const N: usize>(fleet: &Fleet, hosts: [usize; N]) -> [Sent; N] {
     sleep(COMES_TO_REST).await;
     let addresses = hosts.map(|index| fleet.world.hosts[index].host.ip());
@@ -69,7 +69,7 @@ async fn sent_at_rest<const N: usize>(fleet: &Fleet, hosts: [usize; N]) -> [Sent
     std::array::from_fn(|place| Sent { wake_ups: wake_ups(place) - before[place], ..counts[place] })
 }
 
-/// Prints a row of the table, and returns whether it keeps its limits for a second.
+/// Prints a table row, and returns whether the rates are within these per-second limits.
 fn is_quiet(what: &str, sent: Sent, bytes_max: u64, packets_max: u64, wake_ups_max: u64) -> bool {
     let seconds = COUNTED.as_secs();
     let Sent { packets, bytes, probes, wake_ups } = sent;
@@ -140,7 +140,7 @@ fn a_node_with_20_idle_peers_and_100_idle_connections_sends_little() {
     });
 }
 
-// Nothing acknowledges its last packet, which is no reason to probe.
+// The circuit's last packet is never acknowledged, which must not trigger probes.
 #[test]
 fn a_surplus_circuit_closes_quietly() {
     run(|| async {
@@ -154,7 +154,7 @@ fn a_surplus_circuit_closes_quietly() {
     });
 }
 
-// The acknowledgement of each answer is delayed, and on a path of 20 ms that is long enough to start probes.
+// Each response is acknowledged with a delay, which on a 20 ms path is long enough to trigger probes.
 #[test]
 fn a_small_message_each_second_costs_little() {
     run(|| async {
@@ -177,7 +177,8 @@ fn a_small_message_each_second_costs_little() {
     });
 }
 
-// The relay dies at that moment, before a session's ping is overdue, before the session ends, and long before.
+// The relay dies at different times before the message: just before it, too recently for a ping to be overdue, too
+// recently for the session to have closed, and long before.
 #[test]
 fn the_first_message_after_a_silence_hardly_waits_for_a_dead_relay() {
     for icmp in [false, true] {
@@ -186,7 +187,7 @@ fn the_first_message_after_a_silence_hardly_waits_for_a_dead_relay() {
             let mut flow = fleet.open().await;
             for dead_ms in [0, 700, 1_700, 3_000, 60_000].into_iter().step_by(cases(3, 1)) {
                 for _ in 0..cases(1, 2) {
-                    // Each end speaks first in turn.
+                    // The ends take turns sending first.
                     std::mem::swap(&mut flow.near, &mut flow.far);
                     sleep(COMES_TO_REST).await;
                     let relay = fleet.current_relay();
@@ -218,7 +219,7 @@ fn the_first_connection_after_a_silence_hardly_waits_for_a_dead_relay() {
     }
 }
 
-// The relay's packets vanish without a reset, so only the sessions tell circuits at rest of it.
+// The relay's packets are dropped without a reset, so idle circuits can only learn of it from the sessions.
 #[test]
 fn circuits_at_rest_leave_a_relay_that_is_cut_off_within_5_s() {
     for (is_consumer, is_outward) in [(true, true), (true, false), (false, true), (false, false)] {
@@ -252,12 +253,13 @@ fn circuits_at_rest_leave_a_relay_that_has_become_far() {
         let id = fleet.id(relay);
         let is_left = || fleet.circuits(fleet.web).iter().all(|circuit| circuit.relay != Some(id));
         let is_unused = || is_left() && !fleet.assigned_relays().contains(&id);
-        // So sudden a delay may look like a silence, and then the relay is left without the wait of a rebalancing.
+        // Such a sudden delay may look like an outage, in which case circuits leave without the rebalancing delay.
         until_slowly("no circuit uses it", seconds(20) + REBALANCE_AFTER, is_unused).await;
     });
 }
 
-// The target's host dies, or the relays keep their sessions and forward nothing. The consumer is asked, and the control node.
+// Either the target's host dies, or the relays keep their sessions but forward nothing. The status is checked on both
+// the consumer and the control node.
 #[test]
 fn status_names_a_link_that_dies_at_rest_within_30_s() {
     for (host_dies, asks_consumer) in [(true, true), (true, false), (false, true), (false, false)] {

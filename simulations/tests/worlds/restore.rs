@@ -1,4 +1,5 @@
-//! All control nodes are lost, and a new host goes on from a backup that is older than what the nodes hold.
+//! Tests the loss of all control nodes, after which a new host restores a backup that is older than the nodes'
+//! snapshots.
 
 use std::sync::Arc;
 
@@ -28,7 +29,7 @@ use crate::{
     workload::{DB, FRA, PAR, WEB, api, change, moved, order, place, record, running, spec},
 };
 
-/// The state of the control node that runs, which must be consistent.
+/// Returns the state of the running control node, and asserts that it is consistent.
 #[track_caller]
 pub(crate) fn state(world: &World) -> Arc<ClusterState> {
     let state = world.control().unwrap().control().group().unwrap().state();
@@ -53,7 +54,7 @@ pub(crate) async fn all_follow(world: &World, nodes: &[usize], control: usize) {
     }
 }
 
-/// The relay hears of the new address from the control node, and the plain nodes hear of it from the relay.
+/// The relay learns the new address from the control node, and the plain nodes learn it from the relay.
 #[test]
 fn a_fleet_follows_to_another_address_and_shows_what_changed_after_the_backup() {
     run(|| async {
@@ -116,7 +117,7 @@ fn a_fleet_follows_to_another_address_and_shows_what_changed_after_the_backup() 
     });
 }
 
-/// The second restore is of the same backup, after the first restored host was lost too.
+/// The same backup is restored a second time, after the first restored host is lost too.
 #[test]
 fn without_a_relay_nodes_follow_to_the_old_address_or_to_the_one_that_they_are_told() {
     run(|| async {
@@ -143,7 +144,7 @@ fn without_a_relay_nodes_follow_to_the_old_address_or_to_the_one_that_they_are_t
         let now = state(&fleet.world);
         assert!(now.version > first && now.revoked_nodes.contains(&fleet.id(again)));
 
-        // The link of the lost control node has waited for a host.
+        // The lost control node's link has been waiting for a host.
         let waiting = now.links[&local].spec.target;
         let invitation = fleet.world.reenrolment(waiting, Some("ams")).await.unwrap();
         fleet.world.hosts[again].disk.replace();
@@ -181,7 +182,7 @@ fn a_replica_runs_through_a_restore_and_its_epochs_go_on() {
     });
 }
 
-/// The hosts move one by one, while those that are left still vote under the old authority.
+/// The hosts move to the new authority one by one, while the remaining hosts still vote under the old one.
 #[test]
 fn under_a_new_authority_reenrolled_hosts_keep_their_workload_and_none_runs_twice() {
     run(|| async {
@@ -212,7 +213,7 @@ fn under_a_new_authority_reenrolled_hosts_keep_their_workload_and_none_runs_twic
     });
 }
 
-/// For all that its old voters know, it may have other voters, and run on a node that has not connected yet.
+/// As far as its old voters know, the workload may have other voters and run on a node that has not connected yet.
 #[test]
 fn a_strict_workload_that_its_voters_do_not_know_any_more_stays_stopped() {
     run(|| async {
@@ -271,7 +272,7 @@ fn a_strict_workload_gets_new_voters_when_its_own_were_the_lost_control_nodes() 
     });
 }
 
-/// The only control node knew of the removal, and the thief has kept the host running.
+/// Only the lost control node knew of the removal, and the thief has kept the host running.
 #[test]
 fn a_node_of_the_backup_gets_no_new_secret_until_the_report_is_accepted() {
     run(|| async {

@@ -1,4 +1,4 @@
-//! Connections that an ingress reuses: no request on them reaches a replica that may not get one.
+//! Tests connection reuse by the ingress. No request on a reused connection may reach a replica that must not serve it.
 
 use std::{
     collections::BTreeSet,
@@ -32,14 +32,14 @@ use crate::{
     workload::{AMS, DB, FRA, PAR, PORT, WEB, api, change, cut, drain, next_byte, spec, world_with},
 };
 
-/// A request, but for its last byte. The replica answers `!` with its host, and `+` with [`LARGE`] bytes.
+/// A request without its last byte. The replica responds to `!` with its host, and to `+` with [`LARGE`] bytes.
 const HEAD: &[u8] = b"POST / HTTP/1.1\r\ncontent-length: 1\r\n\r\n";
 const LARGE: usize = 8 << 20;
 
 /// What the replicas have seen.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct Seen {
-    /// The connections that are open and have had a request.
+    /// The number of open connections that have carried a request.
     open: usize,
     bytes: usize,
 }
@@ -64,14 +64,14 @@ async fn serve(mut tcp: TcpStream, index: usize, seen: Arc<Mutex<Seen>>) {
     seen.lock().unwrap().open -= usize::from(is_used);
 }
 
-/// The host that answers a request; nothing if the connection ends.
+/// The host that responds to a request, or `None` if the connection closes.
 async fn ask(stream: &mut ReplicaStream) -> Option<usize> {
     stream.write_all(&[HEAD, b"!"].concat()).await.ok()?;
     stream.read_u8().await.ok().map(Into::into)
 }
 
 impl Site {
-    /// `ams` and `web` pass requests on, and `web` has a replica.
+    /// `ams` and `web` forward requests, and `web` has a replica.
     async fn new(seed: u64, policy: Policy) -> Self {
         let (world, seen) = (world_with(seed, &[WEB, DB, PAR]).await, Arc::<Mutex<Seen>>::default());
         for index in [WEB, DB, PAR] {
@@ -112,7 +112,8 @@ impl Site {
         within("a replica accepts", seconds(2), connecting).await.unwrap()
     }
 
-    /// Uses a connection from another node, and a pool on the replica's own, while the replica loses its work.
+    /// Uses a connection from another node and a pool on the replica's own node, while the replica is taken out of
+    /// service.
     async fn assert_both_end(&self, mut remote: ReplicaStream, local: ReplicaStream) {
         let (pool, before) = (self.pool(WEB), self.seen().bytes);
         pool.put(local);
@@ -156,7 +157,7 @@ fn a_connection_carries_one_request_after_the_other_and_is_closed_when_idle() {
 
         let (pool, mut stream) = (site.pool(AMS), site.connect(AMS).await);
         stream.write_all(&[HEAD, b"+"].concat()).await.unwrap();
-        // The ingress learns this from the head of the answer.
+        // The ingress learns the size from the response headers.
         stream.expect(LARGE as u64);
         let mut body = vec![0; LARGE];
         for piece in body.chunks_mut(16 << 10) {
@@ -173,7 +174,7 @@ fn a_connection_carries_one_request_after_the_other_and_is_closed_when_idle() {
     });
 }
 
-// AV-52: the ingress still reaches the node, and nobody has told it that the lease is lost.
+// AV-52: the ingress can still reach the node, and has not been told that the lease is lost.
 #[test]
 fn no_request_on_a_reused_connection_reaches_a_replica_without_its_lease() {
     run(|| async {

@@ -1,4 +1,5 @@
-//! Revoked routes: their flows end at both ends, whatever the relays know, new grants work, other routes are untouched.
+//! Tests revoked routes. Their flows are closed at both ends regardless of what the relays know, new grants work, and
+//! other routes are not affected.
 
 use std::{net::SocketAddr, sync::Arc, time::Duration};
 
@@ -21,14 +22,14 @@ use crate::support::{
     AMS, End, FAR_PORT, Fleet, Flow, NEAR_PORT, ended, listen, ms, receive, run, seconds, send, within,
 };
 
-/// The other link, which is revoked.
+/// The ports of the second link, which is revoked.
 const NEAR: u16 = NEAR_PORT + 1;
 const FAR: u16 = FAR_PORT + 1;
 
 struct Revoked {
     fleet: Fleet,
     target: Arc<dyn TcpListener>,
-    /// A flow of the first link, which nothing may touch.
+    /// A flow of the first link, which must not be affected.
     bystander: Flow,
     link: LinkId,
     made: u64,
@@ -44,7 +45,7 @@ impl Revoked {
         this
     }
 
-    /// Creates the link, again if it was removed.
+    /// Creates the link, or recreates it after it was removed.
     async fn grant(&mut self) {
         self.made += 1;
         let name = format!("other-{}", self.made);
@@ -56,7 +57,7 @@ impl Revoked {
         self.fleet.world.propose(Action::LinkRemove { link: self.link }).await.unwrap();
     }
 
-    /// A flow of the link that is to be revoked, proven there.
+    /// Opens a flow on the link that will be revoked, and verifies that it works.
     async fn open(&self) -> Flow {
         within("a flow of the new grant opens", seconds(5), async {
             loop {
@@ -75,7 +76,7 @@ impl Revoked {
         .await
     }
 
-    /// Both ends of the flow are reset, the bystander lives. Returns how long that took.
+    /// Asserts that both ends of the flow are reset and the bystander survives. Returns how long the reset took.
     async fn ends(&mut self, mut flow: Flow) -> Duration {
         let began = Instant::now();
         let ends = async { tokio::join!(ended(&mut *flow.near.read), ended(&mut *flow.far.read)) };
@@ -86,7 +87,7 @@ impl Revoked {
     }
 }
 
-// A busy link has tunnels that were admitted ahead of need. They open nothing once their route is gone.
+// A busy link has tunnels that were admitted in advance. They cannot be used once their route is revoked.
 #[test]
 fn what_was_admitted_ahead_opens_no_revoked_route() {
     run(|| async {
@@ -98,12 +99,12 @@ fn what_was_admitted_ahead_opens_no_revoked_route() {
         let address = SocketAddr::new(web.host.ip(), NEAR);
         let mut taken = web.applications.tcp_connect(address).await.expect("the link listens");
         case.revoke().await;
-        // What was connected before opens now, if anything did.
+        // If any connection was established before the revocation, it tries to open its flow now.
         let _ = send(&mut *taken.write, 9, 0, 8).await;
         assert_eq!(within("the connection ends", seconds(5), ended(&mut *taken.read)).await, End::Reset);
         let reaches = async {
             loop {
-                // Connections of before, which were opened and never accepted here, send nothing new.
+                // Earlier connections that were opened but never accepted here send no new data.
                 let mut far = case.target.accept().await.unwrap();
                 if receive(&mut *far.read, 9, 0, 8).await.is_ok() {
                     return;
@@ -114,8 +115,8 @@ fn what_was_admitted_ahead_opens_no_revoked_route() {
     });
 }
 
-// A flow ends at once when its route is revoked, the relay be it connected, just restarted, or cut off for
-// 89 and 91 s; then revoked, granted and revoked again within a minute.
+// A flow is closed immediately when its route is revoked, whether the relay is connected, has just restarted, or was
+// cut off for 89 or 91 s. The route is then revoked, granted and revoked again within a minute.
 #[test]
 fn a_revoked_route_ends_its_flows_and_nothing_else() {
     run(|| async {
@@ -143,7 +144,7 @@ fn a_revoked_route_ends_its_flows_and_nothing_else() {
             assert!(case.ends(flow).await < seconds(1), "the relay is cut off");
             tokio::time::sleep(seconds(cut_seconds)).await;
             case.fleet.cut_both(AMS, fra, false);
-            // What comes next must not wait for the relay's connection to the control node.
+            // The next steps must not depend on the relay's connection to the control node.
             case.grant().await;
             let flow = case.open().await;
             case.revoke().await;
@@ -162,15 +163,15 @@ fn a_revoked_route_ends_its_flows_and_nothing_else() {
     });
 }
 
-// Every node that has revocations forwards them: to a relay that is cut off from the control nodes by a node,
-// and by that relay to a node that is cut off as well.
+// Every node forwards the revocations that it has. A node passes them to a relay that is cut off from the control
+// nodes, and that relay passes them to another node that is also cut off.
 #[test]
 fn revocations_reach_nodes_that_are_cut_off() {
     run(|| async {
         let mut case = Revoked::new(12).await;
         let (fra, web) = (case.fleet.relays[1], case.fleet.web);
         let flow = case.open().await;
-        // The web server reaches the second relay only, and that one no control node.
+        // `web` can only reach the second relay, which cannot reach any control node.
         case.fleet.cut_both(AMS, fra, true);
         case.fleet.cut_both(AMS, web, true);
         tokio::time::sleep(seconds(10)).await;
@@ -187,7 +188,7 @@ fn revocations_reach_nodes_that_are_cut_off() {
             report.revocations > Version(0)
         };
         crate::support::until("the cut-off node was notified by the relay", seconds(3), notified).await;
-        // By its own snapshot the node still has the link; the target would refuse, and no relay admits.
+        // The node's own snapshot still has the link, but no relay admits it and the target would reject it.
         let relays = case.fleet.node(web).relays();
         assert!(relays.link(case.link).is_some());
         case.fleet.world.fabric.heal();
@@ -198,7 +199,7 @@ fn revocations_reach_nodes_that_are_cut_off() {
     });
 }
 
-// A relay that is cut off from the control nodes has revocations from other nodes alone, and keeps them.
+// A relay that is cut off from the control nodes gets its revocations only from other nodes, and persists them.
 #[test]
 fn a_relay_that_restarts_keeps_its_revocations() {
     run(|| async {
@@ -225,8 +226,8 @@ fn a_relay_that_restarts_keeps_its_revocations() {
     });
 }
 
-// A compromised control node revokes a live link, as of an entry that no true revocation reaches. Relays that run
-// forget that once it is removed.
+// A compromised control node revokes a live link, using a log entry that no real revocation will reach. Running relays
+// forget the revocation once that node is removed.
 #[test]
 fn revocations_by_a_removed_control_node_are_forgotten() {
     run(|| async {
@@ -258,7 +259,7 @@ fn revocations_by_a_removed_control_node_are_forgotten() {
     });
 }
 
-// What a relay has not applied is counted: pending at first, stale after 90 s, and nothing on its return.
+// Revocations that a relay has not applied count as pending at first and as stale after 90 s, until the relay returns.
 #[test]
 fn pending_and_stale_revocations_are_counted() {
     run(|| async {
@@ -288,9 +289,10 @@ fn pending_and_stale_revocations_are_counted() {
     });
 }
 
-// After 90 s a relay that does not apply a revocation is asked for nothing of that link any more; other links go
-// on through it. Here every relay ignores the revocation; both ends end the flows even so.
-// RP-35, with `a_revoked_route_ends_its_flows_and_nothing_else` and `pending_and_stale_revocations_are_counted`.
+// After 90 s, a relay that has not applied a revocation gets no more requests for that link, while other links keep
+// using it. Here every relay ignores the revocation, and both ends still close the flows.
+// RP-35, together with `a_revoked_route_ends_its_flows_and_nothing_else` and
+// `pending_and_stale_revocations_are_counted`.
 #[test]
 fn a_stale_relay_is_no_candidate_for_the_revoked_routes() {
     run(|| async {
@@ -307,7 +309,8 @@ fn a_stale_relay_is_no_candidate_for_the_revoked_routes() {
         };
         tokio::time::sleep(seconds(88)).await;
         assert_eq!(stale(&case), [0, 0]);
-        // What relays owe the consumer are its tunnels: each waits there for a policy that does not come.
+        // The relays' outstanding responses to the consumer are its tunnels, each waiting for a policy that never
+        // arrives.
         let asked = |case: &Revoked| {
             let web = case.fleet.id(case.fleet.web);
             let owed = |relay: &usize| {
@@ -329,7 +332,7 @@ fn a_stale_relay_is_no_candidate_for_the_revoked_routes() {
             assert_eq!(asked(&case), 0, "a stale relay is not even asked");
         }
         drop((early, late));
-        // Whatever such a relay admits, it opens nothing of the link; what is open through it goes on.
+        // The target rejects a stale relay's admissions for this link. Flows that are already open through it continue.
         for relay in case.fleet.relays.clone() {
             assert_eq!(admission(&case, relay).await, Some(code::RELAY_STALE));
             within("an open flow goes on", seconds(1), case.bystander.echo()).await;
@@ -341,7 +344,7 @@ fn a_stale_relay_is_no_candidate_for_the_revoked_routes() {
     });
 }
 
-/// The code with which the target refuses a relay's admission for the revoked link's new route.
+/// The code with which the target rejects a relay's admission for the revoked link's new route.
 async fn admission(case: &Revoked, relay: usize) -> Option<Code> {
     let fleet = &case.fleet;
     let number = fleet.service(relay).sessions[&fleet.id(fleet.db)];
@@ -355,7 +358,7 @@ async fn admission(case: &Revoked, relay: usize) -> Option<Code> {
     }
 }
 
-// The same at the consumer's node, which learns from relays that the link has changed, and only later where it leads.
+// The consumer's node learns from the relays that the link has changed, and only later learns the new target.
 #[test]
 fn a_connection_waits_for_its_new_route() {
     run(|| async {
@@ -378,7 +381,7 @@ fn a_connection_waits_for_its_new_route() {
     });
 }
 
-// The target learns of the change first, and its reset is all that the consumer's node has heard.
+// The target learns of the change first, and its reset is the only sign that the consumer's node gets.
 #[test]
 fn a_client_that_reconnects_at_once_waits_for_the_new_route() {
     run(|| async {
@@ -407,7 +410,7 @@ fn a_client_that_reconnects_at_once_waits_for_the_new_route() {
     });
 }
 
-// A connection of the new route that is ahead of the target's snapshot is held, not refused.
+// A connection on the new route that arrives before the target's snapshot is held instead of rejected.
 #[test]
 fn a_new_route_waits_for_its_target() {
     run(|| async {

@@ -1,4 +1,5 @@
-//! Nodes change their roles in place, while flows and replicas go on, and whatever crashes meanwhile.
+//! Tests nodes that change their role in place while flows and replicas keep running, including crashes during the
+//! change.
 
 use std::net::SocketAddr;
 
@@ -39,7 +40,7 @@ async fn stored(world: &World, index: usize, wanted: Role) {
     until("the node has stored its role", seconds(30), || role::stored(node.context()) == wanted).await;
 }
 
-/// Takes a control node's vote, as the command does first.
+/// Removes a control node's vote, which is the first step of the command.
 async fn demote(world: &World, index: usize) {
     for _ in 0..50 {
         let leader = world.leader().and_then(|leader| world.hosts[leader].node.as_ref()?.control().consensus.clone());
@@ -53,7 +54,7 @@ async fn demote(world: &World, index: usize) {
     panic!("no leader has taken the vote");
 }
 
-/// Waits until the node serves in its role, and the cluster agrees.
+/// Waits until the node is serving in its role, and the cluster state reflects that.
 async fn settle(world: &World, index: usize, role: Role) {
     let (node, id) = (world.hosts[index].node.as_ref().unwrap(), world.hosts[index].id.unwrap());
     assert_eq!(node.role(), role);
@@ -87,7 +88,7 @@ async fn change_role(world: &mut World, index: usize, role: Role) {
     world.hosts[index].role = role;
 }
 
-/// All six changes.
+/// A sequence that covers all six role changes.
 const ROUND: [Role; 6] = [Role::Relay, Role::Control, Role::Relay, Role::Node, Role::Control, Role::Node];
 
 #[test]
@@ -118,7 +119,7 @@ fn the_first_control_node_hands_the_cluster_on_and_becomes_a_plain_node() {
         change_role(&mut fleet.world, FRA, Role::Control).await;
         change_role(&mut fleet.world, AMS, Role::Node).await;
         flow.busy(seconds(2)).await;
-        // Its certificates stay valid, and the cluster goes on without it.
+        // Its certificates stay valid, and the cluster continues without it.
         fleet.crash(AMS);
         fleet.world.link("other", &[fleet.web], 7_000, fleet.db, 7_001).await.unwrap();
         fleet.open().await.echo().await;
@@ -133,7 +134,7 @@ fn new_flows_open_while_the_signer_of_their_grant_gives_up_its_role() {
         let web = &fleet.world.hosts[fleet.web];
         let signer = web.node.as_ref().unwrap().context().snapshot().unwrap().signer.unwrap();
         let (signer, db) = (fleet.world.index_of(signer).unwrap(), fleet.db);
-        // The consumer hears of the change later than the target.
+        // The consumer learns of the change later than the target.
         fleet.cut(if signer == AMS { FRA } else { AMS }, fleet.web, true);
         demote(&fleet.world, signer).await;
         propose(&fleet.world, signer, Role::Relay).await.unwrap();
@@ -150,7 +151,8 @@ fn new_flows_open_while_the_signer_of_their_grant_gives_up_its_role() {
     });
 }
 
-/// Of three control nodes, the signer of the consumer's grant and another become relays. Only the consumer hears nothing of it.
+/// Two of three control nodes become relays, including the signer of the consumer's grant. Only the consumer does not
+/// learn of the change.
 async fn fleet_with_a_departed_signer() -> Fleet {
     let mut fleet = Fleet::new(487, PathCondition::default(), 2).await;
     for index in [FRA, PAR] {
@@ -189,7 +191,7 @@ fn the_grants_of_a_removed_control_node_end_at_once() {
         change_role(&mut fleet.world, FRA, Role::Control).await;
         let node = fleet.node(fleet.web).context().snapshot().unwrap().signer.unwrap();
         let signer = fleet.world.index_of(node).unwrap();
-        // The consumer keeps its grant, and its way through the third relay.
+        // The consumer keeps its grant, and its path through the third relay.
         fleet.cut(if signer == AMS { FRA } else { AMS }, fleet.web, true);
         demote(&fleet.world, signer).await;
         fleet.world.propose(Action::NodeRemove { node }).await.unwrap();
@@ -202,7 +204,7 @@ fn the_grants_of_a_removed_control_node_end_at_once() {
 
 #[test]
 fn a_change_goes_on_after_a_crash_at_any_step() {
-    // Before the node hears of it, while it stores the role, and before its next worker starts.
+    // Crash before the node learns of the change, while it stores the role, and before its next worker starts.
     for (seed, after_ms) in [(482, None), (483, Some(20)), (484, Some(110)), (485, Some(2_000))] {
         run(move || async move {
             let mut world = Fleet::new(seed, PathCondition::default(), 1).await.world;

@@ -1,5 +1,5 @@
-//! Updates on whole nodes, while a client asks ten times a second: a good one loses no request, and a bad one is rolled
-//! back.
+//! Tests rollouts on complete nodes while a client sends ten requests per second. A good update loses no request, and a
+//! bad one is rolled back.
 
 use std::{
     cell::RefCell,
@@ -38,7 +38,7 @@ use crate::{
 
 mod before_rollout;
 
-/// The hosts after the three control nodes: the client's, and those that run replicas.
+/// The hosts that follow the three control nodes: the client's host, and the hosts that run replicas.
 const EDGE: usize = 3;
 const HOSTS: [usize; 3] = [4, 5, 6];
 
@@ -64,7 +64,7 @@ fn versions(world: &World) -> Vec<String> {
     replicas(world).into_iter().map(|replica| replica.command[1].clone()).collect()
 }
 
-/// A workload that runs `v1`, which is proven unless the level has no proofs.
+/// A workload that runs `v1`, which is proven if the format level supports that.
 async fn running(seed: u64, policy: Policy, level: Level) -> World {
     let mut world = World::new(seed, PathCondition::default(), None);
     let controls = ["ams", "fra", "par"].map(|name| (name, Role::Control));
@@ -98,19 +98,19 @@ async fn running(seed: u64, policy: Policy, level: Level) -> World {
         is_done && replicas(&world).len() == policy.replicas as usize
     })
     .await;
-    // Until the client's node has its circuits.
+    // Wait until the client's node has its circuits.
     sleep(seconds(5)).await;
     world
 }
 
-/// Sets another program, and the default time for its proof.
+/// Changes the program, and resets the trial period to its default.
 async fn set(world: &World, next: &SimProgram) {
     let known = record(world);
     let spec = Box::new(WorkloadSpec { program: program(next), prove_after_seconds: None, ..known.spec });
     change(world, WorkloadAction::Put { name: api(), spec, changed: Some(known.changed) }).await;
 }
 
-/// The answer to one request, as far as it came.
+/// Sends one request, and returns as much of the response as arrived.
 pub(crate) async fn ask(network: SimNetwork) -> Option<String> {
     let mut tcp = network.tcp_connect(SocketAddr::new(host(EDGE).ip(), INGRESS)).await.ok()?;
     poll_fn(|waker| tcp.write.poll_write(waker, &[IoSlice::new(b"GET / HTTP/1.1\r\n\r\n")])).await.ok()?;
@@ -126,7 +126,7 @@ pub(crate) async fn ask(network: SimNetwork) -> Option<String> {
     }
 }
 
-/// The answers that were no success, of ten requests a second during the work.
+/// Sends ten requests per second during `work`, and returns the unsuccessful responses.
 pub(crate) async fn unanswered(network: SimNetwork, work: impl Future<Output = ()>) -> Vec<Option<String>> {
     let requests = RefCell::new(JoinSet::new());
     let client = async {
@@ -150,17 +150,17 @@ pub(crate) async fn unanswered(network: SimNetwork, work: impl Future<Output = (
 #[derive(Debug)]
 struct Outcome {
     rollout: Rollout,
-    /// The answers that were not a success; `None` for no answer.
+    /// The unsuccessful responses. `None` means that there was no response.
     lost: Vec<Option<String>>,
     /// The hosts on which the new program was seen.
     reached: BTreeSet<Host>,
     fewest_well: usize,
-    /// When the revision's proof was over.
+    /// The time until the rollout left the proving state.
     proving: Duration,
 }
 
-/// Updates the workload, and asks until the rollout has ended. With `kills`, the leader dies as the new program starts,
-/// and the next one as the rollout leaves its first state.
+/// Updates the workload, and sends requests until the rollout finishes. With `kills`, the leader dies when the new
+/// program starts, and the next leader dies when the rollout leaves its first state.
 async fn update(world: &mut World, next: &SimProgram, kills: bool) -> Outcome {
     let network = world.hosts[EDGE].applications.clone();
     let (mut reached, mut fewest_well, mut proving) = (BTreeSet::new(), usize::MAX, None);
@@ -194,7 +194,7 @@ async fn update(world: &mut World, next: &SimProgram, kills: bool) -> Outcome {
     Outcome { rollout: rollout(world), lost, reached, fewest_well, proving: proving.unwrap() }
 }
 
-/// Runs a bad update of three replicas, with and without the loss of leaders, and has `judge` look at the rest.
+/// Rolls out a bad update to three replicas, with and without losing leaders. `judge` makes additional assertions.
 fn is_rolled_back(seed: u64, next: &SimProgram, judge: fn(&Outcome)) {
     for kills in [false, true] {
         let next = next.clone();
@@ -274,7 +274,7 @@ fn a_single_replica_is_rolled_back_too() {
     }
 }
 
-// The old replicas exit during a bad update of a workload from format level 1, and come back as what they were.
+// The old replicas exit during a bad update of a workload from format level 1, and restart with their old revision.
 #[test]
 fn a_workload_from_level_1_restarts_with_its_first_revision() {
     run(|| async {

@@ -1,4 +1,4 @@
-//! Replicas on hosts of unequal size: where they start, and where they go when a host dies.
+//! Tests replica placement on hosts of different sizes: where replicas start, and where they move when a host dies.
 
 use postroad_cluster::{
     id::Name,
@@ -12,7 +12,7 @@ use crate::{
     workload::{AMS, DB, PAR, WEB, change, spec, world_with},
 };
 
-/// A world in which `par`, `web` and `db` have so many GiB.
+/// A simulation in which `par`, `web` and `db` have these amounts of memory, in GiB.
 async fn sized(seed: u64, sizes: [u64; 3]) -> World {
     let mut world = world_with(seed, &[PAR, WEB, DB]).await;
     for (index, size) in [PAR, WEB, DB].into_iter().zip(sizes) {
@@ -35,7 +35,7 @@ async fn runs_on(world: &World, name: &str, index: usize) {
     assert_eq!(world.replicas.places(&name), [host(index)], "{name}");
 }
 
-// AV-21 takes two tests: room and order (here); a node that is listed later.
+// AV-21 is covered by two tests: capacity and order (here); a node that is listed later.
 #[test]
 fn replicas_go_where_there_is_room_unless_their_nodes_have_an_order() {
     run(|| async {
@@ -49,7 +49,7 @@ fn replicas_go_where_there_is_room_unless_their_nodes_have_an_order() {
             for (name, index) in [("a", DB), ("b", WEB), ("c", PAR)] {
                 runs_on(&world, name, index).await;
             }
-            // No host has room now, and that blocks no failover.
+            // No host has enough free memory now, which does not block a failover.
             sleep(seconds(10)).await;
             world.crash(DB);
             runs_on(&world, "a", WEB).await;

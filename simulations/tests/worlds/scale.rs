@@ -1,4 +1,4 @@
-//! What a fleet costs as it grows, and that the control plane misses nothing by sending less.
+//! Tests a fleet's overhead as it grows, and that the control plane loses no information by sending less.
 
 use std::time::Duration;
 
@@ -26,7 +26,7 @@ use tokio::time::sleep;
 
 use crate::support::{ms, run, seconds, until, within};
 
-// What a fleet costs at rest, and when a relay dies or is removed.
+// Measures a fleet's overhead when it is idle, and when a relay dies or is removed.
 #[test]
 fn a_fleet_keeps_its_goals_as_it_grows() {
     let sizes = [Size { nodes: 10, relays: 5, links: 10 }, Size { nodes: 24, relays: 7, links: 34 }];
@@ -35,10 +35,10 @@ fn a_fleet_keeps_its_goals_as_it_grows() {
     assert_eq!(table::missed_goals(&columns), [""; 0]);
 }
 
-/// Link 0 leads from host 4 to host 5. Link 1 is yet to be added, from host 5 to host 6.
+/// Link 0 goes from host 4 to host 5. Link 1, from host 5 to host 6, has not been added yet.
 const SMALL: Size = Size { nodes: 7, relays: 4, links: 2 };
 
-/// It is returned shortly after the first renewal of the leases, so the next one is nearly a minute away.
+/// Returns a fleet shortly after its first lease renewal, so that the next renewal is nearly a minute away.
 async fn small_fleet() -> Fleet {
     let fleet = Fleet::start(SMALL).await.unwrap();
     sleep(seconds(5)).await;
@@ -156,7 +156,7 @@ fn the_spare_connection_takes_over_snapshots_and_reports_before_the_main_one_has
 fn a_node_reports_over_one_connection_also_while_a_relay_stays_drained() {
     run(|| async {
         let fleet = small_fleet().await;
-        // Eight reports, and two polls on each connection; one more of each may fall on the edge.
+        // Expect eight reports and two polls on each connection. One more of each may fall on the window's boundary.
         let (time, most) = (seconds(40), 9 + 2 * 3);
         assert!((8..=most).contains(&calls(&fleet, 4, time).await));
         fleet.world.propose(Action::RelayDrain { relay: fleet.id(3).unwrap(), draining: true }).await.unwrap();

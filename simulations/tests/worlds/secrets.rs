@@ -1,4 +1,4 @@
-//! Secrets on whole nodes: keys reach only the nodes that may have them, and survive what the log survives.
+//! Tests secrets on complete nodes. Keys reach only the nodes that may have them, and are as durable as the log.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -158,7 +158,7 @@ async fn three_controls(seed: u64) -> World {
     world
 }
 
-/// Has the third control node go on alone.
+/// Recovers the cluster with only the third control node.
 async fn recover(world: &mut World) {
     (0..3).for_each(|index| world.crash(index));
     world.go_on_alone(2, &["ams", "ber"]).await.unwrap();
@@ -202,7 +202,8 @@ fn a_lost_key_is_a_problem_until_the_value_is_set_again() {
         let mut world = World::new(325, PathCondition::default(), None);
         world.add(HostPlan { name: "ams", role: Role::Control });
         world.init_cluster(AMS).await.unwrap();
-        // A value whose key no control node has, as after a recovery in the moment between the entry and the key.
+        // Store a value whose key no control node has, as after a recovery between writing the entry and sharing the
+        // key.
         let ciphertext = Ciphertext(vec![0; 40]);
         let sealed = Sealed { key: SecretKeyId(1), ciphertext };
         let action = SecretAction::Set { name: password(), sealed, is_text: true };

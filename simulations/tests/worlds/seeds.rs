@@ -1,4 +1,4 @@
-//! Whole worlds with faults, in which the checks must find nothing.
+//! Runs full simulations with faults, and expects the checks to find no violations.
 
 use postroad_simulations::{
     deploys::Kind,
@@ -48,13 +48,13 @@ fn random_rollouts_keep_their_promises() {
     run_rollouts(Kind::Strict);
 }
 
-// The same for containers, on engines that hang, lose answers, and start or pull late.
+// Random container updates, on engines that hang, lose responses, and start or pull late.
 #[test]
 fn random_rollouts_of_containers_keep_their_promises() {
     run_rollouts(Kind::Adopted);
 }
 
-/// Runs the first seeds that have this workload.
+/// Runs the first seeds whose scenario includes this kind of workload.
 fn run_rollouts(with: Kind) {
     let seeds = std::env::var("ROLLOUT_SEEDS").map_or(1, |count| count.parse().unwrap());
     let drawn = (1..).map(|seed| Scenario { flows: 0, ..Scenario::draw(seed, None) });

@@ -1,4 +1,5 @@
-//! Sessions: older ones whose messages are late, nodes that die and return, hosts that are gone or only frozen.
+//! Tests sessions: late messages from older sessions, nodes that die and return, and hosts that are dead or only
+//! frozen.
 
 use postroad_cluster::{
     id::Role,
@@ -23,8 +24,8 @@ async fn another(fleet: &Fleet, node: usize, relay: usize) -> Connection {
     outbound.connect(address, Protocol::Relay, expect, transport::session()).await.expect("it is the node itself")
 }
 
-// A session freezes, the node registers again with a newer one, then the old one's goodbye arrives, at once and 30
-// s late: the newer registration serves all along. An older session is not welcome at all.
+// A session freezes and the node registers again with a newer one. The old session's goodbye then arrives, either
+// immediately or 30 s late. The newer registration keeps serving throughout, and an older session is rejected.
 #[test]
 fn a_late_goodbye_ends_nothing() {
     run(|| async {
@@ -60,7 +61,7 @@ fn a_late_goodbye_ends_nothing() {
     });
 }
 
-// A node is killed and started 100 times in 60 s: it is admitted each time within 2 s and uses one slot.
+// A node is killed and restarted 100 times in 60 s. Each time it is admitted within 2 s, and it uses only one slot.
 #[test]
 fn a_node_that_dies_100_times_uses_one_slot() {
     run(|| async {
@@ -93,8 +94,8 @@ fn a_node_that_dies_100_times_uses_one_slot() {
     });
 }
 
-// A relay drops a node whose host is gone after about 3.5 s, and its registrations with it; the consumer's end
-// of its flows is not ended as if all had been sent. A host that is frozen for a second keeps its session.
+// A relay drops a dead host's node and its registrations after about 3.5 s. The consumer's end of its flows must not
+// close as if all data had been sent. A host that is frozen for a second keeps its session.
 #[test]
 fn a_host_that_is_gone_is_dropped_and_a_frozen_one_is_not() {
     run(|| async {
@@ -127,9 +128,9 @@ fn a_host_that_is_gone_is_dropped_and_a_frozen_one_is_not() {
     });
 }
 
-// A node that stops in order announces it. Its flows are reset at once; relays keep its registrations for
-// 15 s and answer that it restarts; a connection that comes meanwhile is held until it is back.
-// RP-34, with `a_node_that_restarts_is_waited_for`.
+// A node announces a graceful stop, and its flows are reset immediately. Relays keep its registrations for 15 s and
+// respond that it is restarting. A connection that arrives in the meantime is held until the node is back.
+// RP-34, together with `a_node_that_restarts_is_waited_for`.
 #[test]
 fn a_restart_in_order_holds_new_connections() {
     run(|| async {
@@ -156,7 +157,7 @@ fn a_restart_in_order_holds_new_connections() {
         fleet.settled().await;
         assert_eq!(gone(&fleet), 0);
 
-        // The relays count from the announcement, with which the stop begins.
+        // The relays count from the announcement, which is sent at the start of the stop.
         let announced = Instant::now();
         fleet.world.stop(db).await;
         tokio::time::sleep_until(announced + seconds(14)).await;

@@ -1,4 +1,4 @@
-//! A transfer over an uplink that is too slow for a lane, behind a modem that queues packets for seconds.
+//! Tests a transfer over an uplink that is too slow for a lane, behind a modem that queues packets for seconds.
 
 use postroad_simulations::network::PathCondition;
 use tokio::time::Instant;
@@ -38,7 +38,7 @@ fn a_transfer_fills_a_slow_uplink_and_breaks_nothing() {
             sent.unwrap();
             println!("{bytes_per_second} B/s, {queue_delay_max:?}: it took {took:?}, a message {slowest:?}");
             assert_eq!(generations().collect::<Vec<_>>(), before, "no session was lost");
-            // Probes take a part of the uplink, and the queue may be full once before its delay is noticed.
+            // Probes use part of the uplink, and the queue may fill up once before its delay is detected.
             assert!(took < seconds(45) && slowest < seconds(7), "it took {took:?}, a message {slowest:?}");
         });
     }

@@ -1,4 +1,5 @@
-//! Spares on whole nodes: they replace lost replicas while no leader could, and a leader that returns takes them over.
+//! Tests spares on complete nodes. They replace lost replicas while there is no leader, and a returning leader adopts
+//! the replacements.
 
 use std::{
     collections::BTreeSet,
@@ -34,7 +35,7 @@ const TWO: usize = 6;
 
 const PAIR: Policy = Policy { replicas: 2, ..Policy::STRICT };
 
-/// The relays' notice of a silent node, `--replace-after`, and some rounds.
+/// The time for the relays to detect an unreachable node, plus `--replace-after` and a few rounds.
 const REPLACED_WITHIN: u64 = 26;
 
 /// A cluster whose first three hosts have these roles.
@@ -99,7 +100,7 @@ async fn runs_on(world: &World, hosts: &[usize], limit: u64) -> u64 {
     until(&format!("it runs on {hosts:?}"), seconds(limit), || places(world) == hosts).await.as_secs()
 }
 
-/// The hosts that answer the consumer, once it has had the time to ask the voters.
+/// The hosts that respond to the consumer, once it has had time to query the voters.
 async fn answering(world: &World) -> Vec<usize> {
     let (mut open, mut hosts) = (Vec::new(), BTreeSet::new());
     for _ in 0..6 {
@@ -197,7 +198,7 @@ fn a_leader_that_has_lost_its_majority_holds_up_no_spare() {
     });
 }
 
-// AV-51, AV-64: the voters prove that a silent spare runs nothing. Of a silent stand-in nobody can.
+// AV-51, AV-64: the voters can prove that an unreachable spare runs nothing. That is impossible once it has stepped in.
 #[test]
 fn a_stop_waits_for_a_stand_in_and_not_for_an_idle_spare() {
     run(|| async {
@@ -261,7 +262,7 @@ fn a_drained_node_is_no_spare_and_a_spare_starts_the_proven_revision() {
     });
 }
 
-// AV-5, AV-35: the definition is encrypted as a secret is, so the spare has also been given its key.
+// AV-5, AV-35: the definition is encrypted like a secret, so the spare must also have received its key.
 #[test]
 fn a_spare_has_the_images_and_the_secrets_of_containers() {
     run(|| async {
@@ -303,7 +304,7 @@ fn with_two_relays_or_an_older_level_the_leader_replaces_a_replica() {
     });
 }
 
-// The goal for an end of an idle link is 1,200 B/s.
+// The goal for one end of an idle link is 1,200 B/s.
 #[test]
 fn a_spare_at_rest_sends_no_more_than_the_node_of_a_replica() {
     run(|| async {
@@ -313,7 +314,7 @@ fn a_spare_at_rest_sends_no_more_than_the_node_of_a_replica() {
         let counting = Arc::clone(&sent);
         world.fabric.observe(Box::new(move |_, from, _, bytes, _| {
             if let Some(place) = addresses.iter().position(|address| *address == from.ip()) {
-                // With the headers of IPv4 and UDP.
+                // Include the IPv4 and UDP headers.
                 counting.lock().unwrap()[place] += bytes + 28;
             }
         }));

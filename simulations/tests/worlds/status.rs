@@ -1,4 +1,5 @@
-//! Status is true: what is dead, cut off or carries nothing is a problem, with its start and the next command.
+//! Tests that the status is accurate. Anything that is dead, cut off or not forwarding is reported as a problem, with
+//! its start time and a recommended command.
 
 use postroad_actors::{
     problem::{Problem, Severity},
@@ -17,7 +18,7 @@ fn problem<'a>(status: &'a Status, code: &str, subject: &str) -> &'a Problem {
     found.unwrap_or_else(|| panic!("no {code} of {subject}: {:#?}", status.problems))
 }
 
-/// Looks now and again after a while, since some conditions count only once they have lasted.
+/// Reads the status now and again after a while, because some conditions are only reported once they persist.
 async fn lasting(look: impl Fn() -> Status) -> Status {
     look();
     tokio::time::sleep(seconds(12)).await;
@@ -28,7 +29,7 @@ fn silence_seconds(status: &Status, problem: &Problem) -> u64 {
     status.now.since(problem.since).as_secs()
 }
 
-// A node is not shown as gone in its first 5 s of silence.
+// A node is not shown as down during its first 5 s without contact.
 #[test]
 fn a_dead_node_and_the_link_to_it_are_problems_since_it_fell_silent() {
     run(|| async {
@@ -124,8 +125,8 @@ fn a_wrong_clock_of_another_node_is_a_problem_until_it_is_set_right() {
     });
 }
 
-// Each step of a pool's growth has a warning, until two relays off the control nodes share nothing.
-// RP-3, RP-61, with `independence_is_counted_and_what_is_shared_is_named` and
+// The pool has a warning at each stage of its growth, until it has two independent relays outside the control nodes.
+// RP-3, RP-61, together with `independence_is_counted_and_what_is_shared_is_named` and
 // `independence_needs_three_different_names`.
 #[test]
 fn a_pool_is_at_risk_until_two_relays_off_the_control_nodes_are_independent() {
@@ -161,7 +162,7 @@ fn a_pool_is_at_risk_until_two_relays_off_the_control_nodes_are_independent() {
     });
 }
 
-// RP-50, with `a_relay_says_that_its_certificate_is_expiring_and_then_that_it_has_expired`,
+// RP-50, together with `a_relay_says_that_its_certificate_is_expiring_and_then_that_it_has_expired`,
 // `a_running_relay_keeps_its_identity_until_the_cluster_accepts_the_new_one` and
 // `a_session_that_drops_is_dialled_at_the_new_address_of_its_relay`.
 #[test]
@@ -173,7 +174,7 @@ fn a_relay_says_when_its_certificate_is_not_renewed_and_renews_it_by_itself_unde
         let before = fleet.status(fra);
         assert!(before.renewals.certificate_renews < before.renewals.certificate_expires && warning(&fleet).is_none());
         fleet.crash(AMS);
-        // The timers that are running do not notice this, as after a clock was set forward.
+        // Running timers do not notice this jump, as when a clock is set forward.
         pass(&fleet, before.renewals.certificate_renews.since(before.now));
         within("the flow goes on", seconds(10), flow.echo()).await;
         until_slowly("the relay warns", seconds(330), || warning(&fleet).is_some()).await;

@@ -1,7 +1,7 @@
-//! What earlier releases stored opens whole. `tests/fixtures/README.md` describes the data.
+//! Tests that all data stored by earlier releases can still be read. `tests/fixtures/README.md` describes the data.
 //!
-//! Nodes start from that data in a simulated world, whose clocks show the day on which it was made. So these tests depend
-//! neither on today's date nor on the ports of this machine.
+//! Nodes start from that data in a simulation whose clocks are set to the day on which it was created. These tests
+//! therefore depend neither on the current date nor on this machine's ports.
 
 mod nodes;
 mod recordings;
@@ -26,7 +26,7 @@ const RELEASES: &[Release] = &[
     Release { commit: "eb353e5", format: 0 },
 ];
 
-/// What `make.py` has noted beside the data.
+/// The metadata that `make.py` recorded alongside the data.
 #[derive(Deserialize)]
 struct Facts {
     made_ms: i64,
@@ -49,7 +49,7 @@ impl Release {
         serde_json::from_slice(&self.read("facts.json")).unwrap()
     }
 
-    /// A file of an archive, or all files of a directory in it, one after the other.
+    /// Extracts a file from an archive. For a directory, returns the concatenation of all its files.
     fn unpack(self, archive: &str, member: &str) -> Vec<u8> {
         let archive = self.path(&format!("{archive}.tar.gz"));
         let output = Command::new("tar").arg("-xzOf").arg(&archive).arg(member).output().expect("tar runs");

@@ -1,4 +1,4 @@
-//! What the cases share: a fleet with one link, flows over it, and the status of its nodes.
+//! Shared test helpers: a fleet with one link, flows over that link, and the status of its nodes.
 
 use std::{
     future::{Future, poll_fn},
@@ -36,13 +36,13 @@ pub(crate) const NEAR_PORT: u16 = 5432;
 /// The target's port of the link.
 pub(crate) const FAR_PORT: u16 = 6432;
 
-/// The content of flows repeats after a prime number of bytes, so that nothing lost, repeated or reordered fits.
+/// The period of a flow's content. It is prime, so that lost, duplicated or reordered data cannot match by accident.
 const PERIOD: usize = 65_521;
 
 /// The size of one write or read.
 const CHUNK: usize = 32 << 10;
 
-/// Runs a case in a world of its own: the Raft group's runtime is one for each thread.
+/// Runs a test case on its own thread, because the Raft group's runtime is thread-local.
 pub(crate) fn run<T: Send + 'static, F: Future<Output = T>>(case: impl FnOnce() -> F + Send + 'static) -> T {
     let world = std::thread::spawn(|| {
         let filter = tracing_subscriber::EnvFilter::from_default_env();
@@ -64,7 +64,7 @@ pub(crate) struct Fleet {
     flows: u64,
 }
 
-/// An application's connection through the link, both ends.
+/// Both ends of an application's connection through the link.
 pub(crate) struct Flow {
     pub(crate) near: TcpStream,
     pub(crate) far: TcpStream,
@@ -88,7 +88,7 @@ pub(crate) async fn until(what: &str, limit: Duration, mut is: impl FnMut() -> b
     began.elapsed()
 }
 
-/// The same for a condition that is costly to check, such as a whole status, and may be noticed a little late.
+/// Like [`until`], but polls less often. Use it for expensive checks, such as a full status, that may be slightly late.
 pub(crate) async fn until_slowly(what: &str, limit: Duration, mut is: impl FnMut() -> bool) -> Duration {
     let began = Instant::now();
     while !is() {
@@ -98,12 +98,12 @@ pub(crate) async fn until_slowly(what: &str, limit: Duration, mut is: impl FnMut
     began.elapsed()
 }
 
-/// How many of its cases or rounds a slow test runs: `few`, or with `POSTROAD_ALL_CASES` set, `all`.
+/// The number of cases or rounds that a slow test runs: `all` if `POSTROAD_ALL_CASES` is set, and `few` otherwise.
 pub(crate) fn cases(few: usize, all: usize) -> usize {
     if std::env::var_os("POSTROAD_ALL_CASES").is_some() { all } else { few }
 }
 
-/// Completes within so much virtual time.
+/// Awaits `work`, and panics if it takes longer than `limit` in virtual time.
 pub(crate) async fn within<T>(what: &str, limit: Duration, work: impl Future<Output = T>) -> T {
     tokio::time::timeout(limit, work).await.unwrap_or_else(|_| panic!("not within {limit:?}: {what}"))
 }
@@ -117,12 +117,12 @@ pub(crate) const fn ms(ms: u64) -> Duration {
 }
 
 impl Fleet {
-    /// Creates it with the relays `fra` and `par`, as many as are asked for, and waits until every path is proven.
+    /// Creates a fleet with up to two additional relays, `fra` and `par`, and waits until every path is proven.
     pub(crate) async fn new(seed: u64, condition: PathCondition, relays: usize) -> Self {
         Self::prepared(seed, condition, relays, |_| {}).await
     }
 
-    /// The same, after `prepare` has seen the hosts and before any node runs.
+    /// Like [`Self::new`], but calls `prepare` after the hosts are added and before any node starts.
     pub(crate) async fn prepared(seed: u64, condition: PathCondition, relays: usize, prepare: fn(&mut World)) -> Self {
         let mut world = World::new(seed, condition, None);
         world.add(HostPlan { name: "ams", role: Role::Control });
@@ -158,7 +158,7 @@ impl Fleet {
         status(node.components(), None, &rows, &self.seen)
     }
 
-    /// What it shows on the control node, with what nodes have reported to it.
+    /// What `postroad status` shows on the control node, including the nodes' reports.
     pub(crate) fn fleet_status(&self) -> Status {
         let node = self.node(AMS);
         let facts = leader_facts(node.control(), &self.seen);
@@ -172,7 +172,7 @@ impl Fleet {
         self.status(index).circuits.into_iter().filter(|circuit| circuit.peer == peer).collect()
     }
 
-    /// The one that carries the newest flow, else the first, as one of them sees it.
+    /// The circuit that carries the newest flow, or else the first circuit, as one of the two nodes sees it.
     pub(crate) fn circuit_at(&self, index: usize) -> Option<Circuit> {
         let (web, db) = (self.node(self.web).relays(), self.id(self.db));
         let newest = web.flows.views().into_iter().rev().filter(|flow| flow.peer == db).find_map(|flow| flow.circuit);
@@ -181,12 +181,12 @@ impl Fleet {
         circuits.iter().find(carries).or_else(|| circuits.first()).cloned()
     }
 
-    /// The same as `web` sees it.
+    /// The result of [`Self::circuit_at`] for `web`.
     pub(crate) fn circuit(&self) -> Option<Circuit> {
         self.circuit_at(self.web)
     }
 
-    /// The pair of the link's two nodes at its dialling end.
+    /// The state of the link's node pair at the end that dials.
     pub(crate) fn pair(&self) -> Option<Arc<Peer>> {
         let (web, db) = (self.id(self.web), self.id(self.db));
         let dials = if web < db { self.web } else { self.db };
@@ -194,7 +194,7 @@ impl Fleet {
         Some(self.node(dials).registry().find::<Peer, ()>(&path)?.published()?.0)
     }
 
-    /// The relays that take new connections of the pair, by its own decision.
+    /// The relays that the pair has chosen for its new connections.
     pub(crate) fn assigned_relays(&self) -> Vec<NodeId> {
         self.pair().map(|pair| pair.assigned_relays.clone()).unwrap_or_default()
     }
@@ -228,7 +228,7 @@ impl Fleet {
         let running = self.relays.iter().filter(|relay| self.world.hosts[**relay].node.is_some()).count();
         let assigned = self.assigned_relays();
         let proven = |index: usize| {
-            // One that its dialler gave up may be left for a minute.
+            // A circuit that its dialler has abandoned may linger for a minute.
             let mut circuits = self.circuits(index);
             circuits.retain(|circuit| circuit.connected);
             let has_circuit = |relay: &NodeId| circuits.iter().any(|circuit| circuit.relay == Some(*relay));
@@ -241,10 +241,10 @@ impl Fleet {
         proven(self.web) && proven(self.db) && registered == running && open
     }
 
-    /// Waits until every relay that runs is registered at and is a proven path.
+    /// Waits until the link is registered at every running relay, and each relay is a proven path.
     pub(crate) async fn settled(&self) {
         within("every relay is a proven path", seconds(40), async {
-            // The whole status costs more than other checks.
+            // Poll less often, because the full status is more expensive than other checks.
             while !self.is_settled() {
                 tokio::time::sleep(ms(100)).await;
             }
@@ -256,7 +256,7 @@ impl Fleet {
         self.world.crash(index);
     }
 
-    /// Starts a host from its disk; the target listens again on its own.
+    /// Starts a host from its disk. If it is the target's host, the target starts listening again.
     pub(crate) async fn start(&mut self, index: usize) {
         self.world.start(index).await.unwrap();
         if index == self.db {
@@ -264,7 +264,7 @@ impl Fleet {
         }
     }
 
-    /// Nobody listens at the target any more.
+    /// Stops listening on the target port.
     pub(crate) fn target_stops(&mut self) {
         self.target = listen(&self.world, self.db, FAR_PORT + 1);
     }
@@ -276,7 +276,7 @@ impl Fleet {
         self.world.fabric.set(from, to, PathCondition { cut, ..condition });
     }
 
-    /// Has the paths from and to a host drop datagrams of more than so many bytes.
+    /// Makes all paths from and to a host drop datagrams larger than `payload_bytes_max`.
     pub(crate) fn narrow(&self, index: usize, payload_bytes_max: usize) {
         let host = self.world.hosts[index].host;
         for other in self.world.hosts.iter().map(|other| other.host).filter(|other| *other != host) {
@@ -298,7 +298,7 @@ impl Fleet {
         web.applications.tcp_connect(SocketAddr::new(web.host.ip(), port)).await.expect("the link listens")
     }
 
-    /// Opens a flow and proves it in both directions.
+    /// Opens a flow and verifies it in both directions.
     pub(crate) async fn open(&mut self) -> Flow {
         within("a new flow opens", seconds(2), self.open_somehow()).await
     }
@@ -320,7 +320,7 @@ impl Fleet {
         send(&mut *near.write, number, 0, 8).await.unwrap();
         loop {
             let mut far = self.target.accept().await.unwrap();
-            // An earlier attempt may have reached the target before it was given up.
+            // An earlier attempt may have reached the target before it was aborted.
             if receive(&mut *far.read, number, 0, 8).await.is_ok() {
                 send(&mut *far.write, number, 0, 8).await.unwrap();
                 receive(&mut *near.read, number, 0, 8).await.unwrap();
@@ -337,7 +337,7 @@ pub(crate) fn listen(world: &World, index: usize, port: u16) -> Arc<dyn TcpListe
 }
 
 impl Flow {
-    /// Sends something there and back, and returns how long that took.
+    /// Sends a message in each direction, and returns the round-trip time.
     pub(crate) async fn echo(&mut self) -> Duration {
         let began = Instant::now();
         let number = self.number;
@@ -350,7 +350,7 @@ impl Flow {
         began.elapsed()
     }
 
-    /// Echoes all along for so long, and returns how long the slowest took.
+    /// Echoes continuously for the given duration, and returns the slowest round trip.
     pub(crate) async fn busy(&mut self, for_: Duration) -> Duration {
         let began = Instant::now();
         let mut slowest = Duration::ZERO;
@@ -362,7 +362,7 @@ impl Flow {
     }
 }
 
-/// The bytes of a stream from an offset on, one chunk at most.
+/// Returns up to one chunk of a stream's content, starting at `offset`.
 fn content(seed: u64, offset: usize, length: usize) -> Vec<u8> {
     let mut state = seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1;
     let pattern = PATTERNS.with_borrow_mut(|patterns| {
@@ -374,7 +374,7 @@ fn content(seed: u64, offset: usize, length: usize) -> Vec<u8> {
                 state as u8
             };
             let once: Vec<u8> = std::iter::repeat_with(next).take(PERIOD).collect();
-            // Long enough that a chunk from any place in the period is one slice.
+            // Extend the pattern, so that a chunk at any offset in the period is a contiguous slice.
             Arc::new([&once[..], &once[..CHUNK]].concat())
         });
         Arc::clone(made)
@@ -401,7 +401,7 @@ pub(crate) async fn send(write: &mut dyn TcpWrite, seed: u64, offset: usize, len
     Ok(())
 }
 
-/// Writes until nothing more was accepted for a second, and returns how much was.
+/// Writes until nothing has been accepted for a second, and returns the number of bytes written.
 pub(crate) async fn fill(write: &mut dyn TcpWrite, seed: u64, offset: usize) -> usize {
     let mut sent = 0;
     while let Ok(taken) = tokio::time::timeout(seconds(1), send_some(write, seed, offset + sent, CHUNK)).await {
@@ -444,7 +444,7 @@ pub(crate) async fn receive(read: &mut dyn TcpRead, seed: u64, offset: usize, le
     Ok(())
 }
 
-/// Reads what is there of a stream's content, compares it, and returns how much it was.
+/// Reads and verifies the available part of a stream's content, and returns its length.
 pub(crate) async fn receive_some(read: &mut dyn TcpRead, seed: u64, offset: usize) -> Result<usize, String> {
     let mut buffer = vec![0; CHUNK];
     match read_some(read, &mut buffer).await {
@@ -455,7 +455,7 @@ pub(crate) async fn receive_some(read: &mut dyn TcpRead, seed: u64, offset: usiz
     }
 }
 
-/// One end sends its data and closes; the other reads that, answers with 1 MiB and closes.
+/// One end sends its data and closes. The other end reads it, responds with 1 MiB and closes.
 pub(crate) async fn half_close(mut flow: Flow, near_first: bool) {
     if !near_first {
         std::mem::swap(&mut flow.near, &mut flow.far);
@@ -473,7 +473,7 @@ pub(crate) async fn half_close(mut flow: Flow, near_first: bool) {
     assert_eq!(within("end of file", seconds(1), ended(&mut *flow.near.read)).await, End::File);
 }
 
-/// How a connection ends that carries no more data.
+/// Waits for a connection to close without further data, and returns how it closed.
 pub(crate) async fn ended(read: &mut dyn TcpRead) -> End {
     let mut buffer = [0; 64];
     match read_some(read, &mut buffer).await {

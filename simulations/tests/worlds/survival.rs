@@ -1,4 +1,5 @@
-//! Random fleets that suffer one loss, which must do to each workload what its verdict has said.
+//! Injects one failure into random fleets, and checks that each workload is affected as its survival forecast
+//! predicted.
 
 use postroad_simulations::survival::first_failure;
 

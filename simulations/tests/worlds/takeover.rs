@@ -1,4 +1,4 @@
-//! When another node takes a workload over: in spite of new terms, with the leader's own host, and not again and again.
+//! Tests workload takeovers: while the lease terms change, when the leader's own host dies, and with a flapping node.
 
 use std::time::Duration;
 
@@ -14,7 +14,7 @@ use crate::{
     workload::{AMS, DB, FRA, PAR, WEB, api, change, cut, record, spec, three_controls, world_with},
 };
 
-/// Adds the workload, and waits until its first node runs it and any may take it over.
+/// Adds the workload, and waits until it runs on its first node and any node may take it over.
 async fn add(world: &World, spec: WorkloadSpec) -> usize {
     let first = world.index_of(spec.on[0]).unwrap();
     change(world, WorkloadAction::Put { name: api(), spec: Box::new(spec), changed: None }).await;
@@ -27,8 +27,8 @@ fn runs_on(world: &World, index: usize) -> bool {
     world.replicas.places(&api()) == [host(index)]
 }
 
-// A workload is to fail over sooner, and its host is cut off while the voters learn of that one after the other. What they
-// have promised for longer still holds.
+// A workload's failover time is shortened, and its host is cut off while the voters learn of the change one by one. The
+// longer promises that they have already made still hold.
 #[test]
 fn promises_outlive_a_change_of_their_terms() {
     run(|| async {
@@ -48,8 +48,7 @@ fn promises_outlive_a_change_of_their_terms() {
     });
 }
 
-// The leader of the control nodes dies with the only replica, which costs its clients no more than the replica
-// alone.
+// The leader dies together with the only replica. Clients see no more downtime than if only the replica had died.
 #[test]
 fn the_leader_dies_with_the_replica() {
     run(|| async {
@@ -69,8 +68,8 @@ fn the_leader_dies_with_the_replica() {
     });
 }
 
-// The only node that can run the only replica is cut off, and starts it again once it has dialled the relays.
-// After a minute it does that as seldom as it ever will.
+// The only node that can run the replica is cut off, and restarts the replica once it has redialled the relays. After a
+// minute, its dial backoff is at the maximum.
 #[test]
 fn the_only_node_starts_its_replica_when_it_is_back() {
     run(|| async {
@@ -84,8 +83,8 @@ fn the_only_node_starts_its_replica_when_it_is_back() {
     });
 }
 
-// A preferred node that fails every 50 s gets its workload back only once it has been healthy for a minute,
-// and until then nothing moves.
+// A preferred node that fails every 50 s gets its workload back only after it has been healthy for a minute. Until
+// then, nothing moves.
 #[test]
 fn nothing_returns_to_a_node_that_comes_and_goes() {
     run(|| async {

@@ -1,4 +1,4 @@
-//! Nodes in networks that block UDP: everything works over TCP, and over UDP again once that gets through.
+//! Tests nodes in networks that block UDP. Everything falls back to TCP, and returns to UDP when it is unblocked.
 
 use postroad_cluster::id::Role;
 use postroad_simulations::{
@@ -8,7 +8,7 @@ use postroad_simulations::{
 
 use crate::support::{AMS, Fleet, ms, run, seconds, until};
 
-/// Has a firewall drop the UDP of a host, or no longer.
+/// Makes a firewall block or unblock a host's UDP traffic.
 pub(crate) fn block_udp(world: &World, index: usize, udp_blocked: bool) {
     let host = world.hosts[index].host;
     for other in world.hosts.iter().map(|other| other.host).filter(|other| *other != host) {
@@ -19,12 +19,12 @@ pub(crate) fn block_udp(world: &World, index: usize, udp_blocked: bool) {
     }
 }
 
-/// The relays with which a node talks over TCP.
+/// The number of relays with which a node communicates over TCP.
 pub(crate) fn over_tcp(fleet: &Fleet, index: usize) -> usize {
     fleet.status(index).sessions.iter().filter(|session| session.up && session.over_tcp_seconds.is_some()).count()
 }
 
-// UDP is blocked while flows are open: they go on over TCP, survive the relay that carries them, and return.
+// UDP is blocked while flows are open. They continue over TCP, survive the loss of their relay, and return to UDP.
 #[test]
 fn flows_go_on_over_tcp_while_udp_is_blocked() {
     run(|| async {
@@ -85,7 +85,7 @@ fn the_side_on_which_udp_is_closed_is_named() {
     });
 }
 
-// The relays' packets still arrive, which proves nothing of the node's own.
+// The relays' packets still arrive, which does not prove that the node's own packets get out.
 #[test]
 fn a_firewall_that_only_lets_no_udp_out_is_noticed_as_soon() {
     for after_ms in [2_000, 2_250, 2_500, 2_750] {
@@ -106,7 +106,7 @@ fn a_firewall_that_only_lets_no_udp_out_is_noticed_as_soon() {
     }
 }
 
-// Without circuits only the pings of its sessions tell a node of that.
+// A node without circuits can only detect the firewall through its session pings.
 #[test]
 fn a_node_without_links_notices_that_firewall_too() {
     for after_ms in (2_000..3_000).step_by(125) {
@@ -125,7 +125,7 @@ fn a_node_without_links_notices_that_firewall_too() {
     }
 }
 
-// A relay that vanishes without a word is left over TCP as well.
+// Failover from a relay that stops responding also works over TCP.
 #[test]
 fn a_silent_relay_is_left_over_tcp() {
     run(|| async {
@@ -166,7 +166,7 @@ fn a_host_without_udp_joins() {
     });
 }
 
-// The kernel of a frozen relay accepts connections, and nothing answers on them: no firewall is to blame for that.
+// The kernel of a frozen relay accepts connections that then get no response. This must not be mistaken for a firewall.
 #[test]
 fn a_frozen_relay_is_not_taken_for_a_firewall() {
     run(|| async {

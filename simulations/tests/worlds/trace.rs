@@ -1,4 +1,4 @@
-//! Traces of requests: everything that a message causes carries its trace, through actors, the log and nodes.
+//! Tests request tracing. Everything that a message causes carries its trace, across actors, the log and nodes.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -15,11 +15,11 @@ use postroad_simulations::network::PathCondition;
 
 use crate::support::{AMS, Fleet, run, seconds, until};
 
-/// One span: the node, who did it, the kind of the message, and who sent that.
+/// One span: the node, the component that handled the message, the message kind, and the sender.
 type Seen = (String, String, String, String);
 
 impl Fleet {
-    /// Every span of a trace in the whole fleet, each node's in the order of its clock.
+    /// Every span of a trace in the whole fleet. Each node's spans are ordered by its own clock.
     fn steps(&self, trace: TraceId) -> Vec<Seen> {
         let mut steps = Vec::new();
         for host in &self.world.hosts {
@@ -71,8 +71,8 @@ fn followed(seed: u64) -> [Vec<Seen>; 2] {
                 && fleet.has(draining, "fra", "node/relay", "policy")
         })
         .await;
-        // What is under way comes to its end, and what was asked for is remembered when journals have long forgotten
-        // it.
+        // Work in progress must finish, and requested traces must be retained long after the journals have dropped
+        // them.
         tokio::time::sleep(seconds(5)).await;
         let ended = [making, draining].map(|trace| fleet.steps(trace));
         tokio::time::sleep(seconds(120)).await;
@@ -92,7 +92,7 @@ fn a_request_is_one_timeline_over_the_nodes() {
         let is = |step: &&Seen| (&*step.0, &*step.1, &*step.2, &*step.3) == (node, place, kind, sender);
         assert!(steps.iter().any(|step| is(&step)), "{node} {place} {kind} from {sender} is not in {steps:#?}");
     };
-    // From the request into the log, out of it as a snapshot, and on to the nodes that it concerns.
+    // The trace goes from the request into the log, and from there as a snapshot to the affected nodes.
     at(&making, "ams", "group", "propose link_add", "api");
     at(&making, "ams", "group", "apply link_add", "log");
     at(&making, "ams", "node/leader", "state-changed", "log");
@@ -102,7 +102,7 @@ fn a_request_is_one_timeline_over_the_nodes() {
     at(&making, "web", "node/links", "add", "node/self");
     at(&making, "web", "node/links/link-2", "started", "node/links/link-2");
     at(&making, "web", "node/links/link-2", "listening", "node/links/link-2");
-    // The target registers its endpoint at the relays: over a session, to another node's actor.
+    // The target registers its endpoint at the relays, so the trace crosses a session to another node's actor.
     assert!(making.iter().any(|step| step.1 == "node/relay" && step.2 == "request" && step.3 == "n5"), "{making:#?}");
     let nodes: BTreeSet<&str> = making.iter().map(|step| &*step.0).collect();
     assert_eq!(nodes, BTreeSet::from(["ams", "db", "fra", "par", "web"]));
@@ -130,7 +130,7 @@ fn every_message_has_a_trace_and_few_share_one_by_chance() {
                 traces.entry(turn.trace).or_default().insert(turn.kind);
             }
         }
-        // Each ping begins a trace of its own: what a timer causes is not part of an earlier one.
+        // Each ping starts its own trace, because work triggered by a timer is not part of an earlier trace.
         let pings = traces.values().filter(|kinds| kinds.contains("timer")).count();
         assert!(pings > 3 && traces.len() > pings, "{} traces, {pings} of timers", traces.len());
     });

@@ -1,4 +1,5 @@
-//! Answers of the sizes that web traffic has: busy flows share a trunk, and arrive byte for byte whatever happens to it.
+//! Tests responses with sizes typical of web traffic. Busy flows share a trunk, and their data arrives intact whatever
+//! happens to the trunk.
 
 use std::{
     future::poll_fn,
@@ -27,7 +28,7 @@ use tokio::{
 
 use crate::support::{End, Fleet, Flow, NEAR_PORT, ended, fill, ms, receive, run, seconds, send, shut, until, within};
 
-/// The sizes of answers. None earns a lane of its own, so whatever travels on a lane travels on a trunk.
+/// The response sizes. None is large enough for its own lane, so all lane traffic is trunk traffic.
 const ANSWER_BYTES: [usize; 5] = [1_000_000, 100_000, 300_000, 100_000, 150_000];
 
 const CLIENTS: u8 = 6;
@@ -35,12 +36,12 @@ const CLIENTS: u8 = 6;
 /// How long a client waits between two requests.
 const THINKS_FOR: Duration = ms(200);
 
-/// Where the answer to a request begins in the content of flows, and its length. Bytes of another answer do not fit.
+/// The offset and length of a request's response in the flow content. Bytes from another response do not match.
 const fn answer_to(request: u8) -> (usize, usize) {
     (request as usize * 251, ANSWER_BYTES[request as usize % ANSWER_BYTES.len()])
 }
 
-/// Answers one request on each connection.
+/// Serves one request on each connection.
 async fn serve(listener: Arc<dyn TcpListener>) {
     while let Ok(mut tcp) = listener.accept().await {
         tokio::spawn(async move {
@@ -55,7 +56,7 @@ async fn serve(listener: Arc<dyn TcpListener>) {
     }
 }
 
-/// Asks on a new connection, compares the answer up to its end of file, and returns how long that took.
+/// Sends a request on a new connection, verifies the response up to the end of file, and returns the latency.
 async fn fetch(network: &SimNetwork, link: SocketAddr, request: u8) -> Duration {
     let (began, (offset, bytes)) = (Instant::now(), answer_to(request));
     let TcpStream { mut read, mut write, .. } = network.tcp_connect(link).await.unwrap();
@@ -70,9 +71,9 @@ fn consumer(fleet: &Fleet) -> (SimNetwork, SocketAddr) {
     (web.applications.clone(), SocketAddr::new(web.host.ip(), NEAR_PORT))
 }
 
-/// Clients that fetch one answer after another. The target's listener is theirs from then on.
+/// Clients that fetch one response after another. They take over the target's listener.
 struct Clients {
-    /// Each returns its slowest time, and its bytes.
+    /// Each task returns its highest latency and its byte count.
     tasks: JoinSet<(Duration, usize)>,
     is_stopping: Arc<AtomicBool>,
 }
@@ -98,7 +99,7 @@ impl Clients {
         Self { tasks: (0..CLIENTS).map(client).collect(), is_stopping }
     }
 
-    /// Returns the time of the slowest answer, and the bytes of all.
+    /// Stops the clients, and returns the highest latency and the total number of bytes.
     async fn stop(self) -> (Duration, u64) {
         self.is_stopping.store(true, Ordering::Relaxed);
         let all = self.tasks.join_all().await;
@@ -107,12 +108,12 @@ impl Clients {
     }
 }
 
-/// The lanes of the node that sends the answers.
+/// The lanes of the node that sends the responses.
 fn lanes(fleet: &Fleet) -> Lanes {
     fleet.status(fleet.db).flows.lanes
 }
 
-/// Waits until a trunk is in the middle of some answers, and returns the host of its relay.
+/// Waits until a trunk is carrying responses, and returns the host of its relay.
 async fn busy_trunk(fleet: &Fleet) -> usize {
     until("a trunk is open", seconds(5), || lanes(fleet).open > 0).await;
     let before = lanes(fleet).sent_bytes;
@@ -121,7 +122,7 @@ async fn busy_trunk(fleet: &Fleet) -> usize {
     fleet.world.hosts.iter().position(|host| host.name.as_str() == name).unwrap()
 }
 
-/// The datagrams and the wake-ups of the link's two nodes in half a minute, once they have come to rest.
+/// The number of datagrams and wake-ups of the link's two nodes in half a minute, once they are idle.
 async fn cost_at_rest(fleet: &Fleet) -> [u64; 2] {
     sleep(seconds(130)).await;
     let ends = [fleet.web, fleet.db].map(|end| &fleet.world.hosts[end]);
@@ -170,7 +171,7 @@ fn uploads_of_several_windows_wait_for_no_timer() {
             assert_eq!(tokio::join!(sent, receive(&mut *far.read, number, 0, BYTES)).1, Ok(()));
             times.push(began.elapsed());
         }
-        // The first ones earn the trunk, and its lane gains speed.
+        // The first responses cause the trunk to open, and its lane then speeds up.
         assert!(times[4..].iter().all(|time| *time < 2 * LANE_ACK_DELAY), "{times:?}");
     });
 }
@@ -210,7 +211,7 @@ fn busy_kept_connections_share_the_next_trunk_too() {
         }
         for Flow { mut near, mut far, number } in flows {
             tokio::spawn(async move {
-                // Each is fast enough for a lane of its own.
+                // Each flow is fast enough to qualify for its own lane.
                 loop {
                     send(&mut *near.write, number, 0, 1).await.unwrap();
                     assert_eq!(receive(&mut *far.read, number, 0, 1).await, Ok(()));
@@ -266,7 +267,7 @@ fn a_reader_that_pauses_holds_up_no_other_flow_and_bounds_its_sender() {
         busy_trunk(&fleet).await;
         let waiting = fill(&mut *far.write, 5, 0).await;
         shut(&mut *far.write).await;
-        // A megabyte is in the sockets of the two applications and in reads under way.
+        // Up to a megabyte is in the two applications' sockets and in pending reads.
         let window = CREDIT_BYTES_FIRST as usize;
         assert!((window / 2..window + (1 << 20)).contains(&waiting), "{waiting}");
         busy_trunk(&fleet).await;
@@ -282,7 +283,7 @@ fn a_reader_that_pauses_holds_up_no_other_flow_and_bounds_its_sender() {
 #[test]
 fn small_and_large_writes_keep_their_order_whichever_way_is_quicker() {
     const WRITES: [usize; 7] = [1, 40_000, 100, 17_000, 3, 120_000, 9_000];
-    // Lanes are spared jitter and loss, so with those a piece overtakes the bytes on the stream before it.
+    // Jitter and loss do not apply to lanes, so a piece on the lane can overtake earlier bytes on the stream.
     let uneven = PathCondition { jitter: ms(8), loss: 0.01, ..PathCondition::default() };
     for condition in [PathCondition::default(), uneven] {
         run(move || async move {
@@ -290,7 +291,7 @@ fn small_and_large_writes_keep_their_order_whichever_way_is_quicker() {
             let mut flows = JoinSet::new();
             for _ in 0..3 {
                 let Flow { mut near, mut far, number } = fleet.open().await;
-                // A pause lets the pieces arrive, so that the next small write takes the stream.
+                // A pause lets the pieces arrive, so that the next small write uses the stream.
                 let writes = WRITES.into_iter().cycle().zip([0, 1, 0, 30, 2].into_iter().cycle()).take(105);
                 let bytes = writes.clone().map(|(bytes, _)| bytes).sum();
                 flows.spawn(async move {
@@ -332,7 +333,7 @@ fn a_peer_of_an_earlier_level_gets_no_trunk() {
 fn a_megabyte_on_a_lossy_circuit_takes_a_few_round_trips() {
     const ROUND_TRIP: Duration = ms(40);
     run(|| async {
-        // A packet takes two of these paths each way.
+        // A packet crosses two of these paths in each direction.
         let far = PathCondition { delay: ROUND_TRIP / 4, jitter: ms(0), loss: 0.0025, ..PathCondition::default() };
         let fleet = Fleet::new(526, far, 0).await;
         tokio::spawn(serve(fleet.target()));
@@ -342,7 +343,7 @@ fn a_megabyte_on_a_lossy_circuit_takes_a_few_round_trips() {
             times.push(fetch(&network, link, 0).await);
         }
         assert!(!lanes(&fleet).are_used());
-        // If every loss halved the window, each would take some thirty.
+        // If every loss halved the window, each fetch would take about thirty round trips.
         assert!(times.iter().all(|time| *time <= ROUND_TRIP * 10), "{times:?}");
     });
 }

@@ -1,4 +1,4 @@
-//! Who may speak: tokens, foreign clusters, and roles that a certificate does not name.
+//! Tests authentication: tokens, foreign clusters, and roles that a certificate does not grant.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -25,8 +25,8 @@ fn code(result: Result<NodeId, SetupError>) -> &'static str {
     result.err().map_or("none", |error| error.code())
 }
 
-// A token admits one host. Used, too old by a second, used by two at once, or unknown: exactly one success, and
-// the others learn why. A host that was refused may come again with another token.
+// A token admits exactly one host. A token that is used, expired by a second or unknown is rejected with a reason, and
+// of two concurrent uses exactly one succeeds. A rejected host may retry with another token.
 #[test]
 fn a_token_admits_exactly_one_host() {
     run(|| async {
@@ -60,9 +60,9 @@ fn a_token_admits_exactly_one_host() {
     });
 }
 
-// Another cluster of the same name answers at a relay's address: the nodes do not accept it, and flows stay on
-// relays that they trust. Its nodes get no session here either.
-// RP-5, with `a_relay_sends_nothing_to_a_node_that_has_not_dialled_it` and
+// Another cluster with the same name responds at a relay's address. The nodes reject it, and flows stay on relays that
+// they trust. The other cluster's nodes get no session here either.
+// RP-5, together with `a_relay_sends_nothing_to_a_node_that_has_not_dialled_it` and
 // `a_dialler_with_a_bad_certificate_reads_why`.
 #[test]
 fn a_relay_of_another_cluster_carries_nothing() {
@@ -96,8 +96,8 @@ fn a_relay_of_another_cluster_carries_nothing() {
     });
 }
 
-// A token for a control node gives no rights over the cluster: only the authority does. What the node may ask as a
-// member is answered, and nobody sends it the log, which holds the proofs of all open tokens.
+// A control node token grants no rights over the cluster. Only the authority can grant those. The node's ordinary
+// member requests are served, but it is not sent the log, which contains the proofs of all open tokens.
 #[test]
 fn a_control_node_has_no_rights_before_its_promotion() {
     run(|| async {
@@ -136,7 +136,7 @@ fn a_control_node_has_no_rights_before_its_promotion() {
     });
 }
 
-/// What the thief of a control node's keys can make: a certificate for a key of his own, in the name of another node.
+/// Forges what a thief of a control node's keys can create: a certificate for the thief's key in another node's name.
 fn mint(fleet: &Fleet, node: usize, roles: &[Role]) -> Identity {
     let stolen = fleet.node(AMS).context().stored_identity();
     let issuer = stolen.issuing().unwrap().certified_issuer(&stolen.cluster).unwrap().unwrap();
@@ -148,8 +148,8 @@ fn mint(fleet: &Fleet, node: usize, roles: &[Role]) -> Identity {
     Identity::new(chain, key, &stolen.anchors()).unwrap()
 }
 
-// Such a certificate makes no relay of whoever has it. Relays know the keys of all nodes, and a plain node those at
-// the ends of its links.
+// A forged certificate does not let its holder act as a relay. Relays know the keys of all nodes, and a plain node
+// knows the keys of the nodes at the ends of its links.
 #[test]
 fn a_relay_with_another_key_gets_no_session_of_those_who_know_its_own() {
     run(|| async {
@@ -171,7 +171,7 @@ fn a_relay_with_another_key_gets_no_session_of_those_who_know_its_own() {
     });
 }
 
-// Whoever has the keys of a control node can certify a key of his own for any node. It opens nothing, since the
+// A thief of a control node's keys can certify a new key for any node. The certificate grants no access, because the
 // cluster knows the key with which each node joined.
 #[test]
 fn a_certificate_for_another_key_opens_nothing() {
@@ -199,8 +199,8 @@ fn a_certificate_for_another_key_opens_nothing() {
     });
 }
 
-// A relay at a control node's address is not accepted as one, and what only control nodes may ask is refused to a
-// node and to a relay.
+// A relay at a control node's address is not accepted as a control node. Requests that are reserved for control nodes
+// are rejected when a plain node or a relay sends them.
 #[test]
 fn a_certificate_is_good_for_its_roles_only() {
     run(|| async {

@@ -1,4 +1,4 @@
-//! Workloads on whole nodes: a replica moves when its node dies, and two never run.
+//! Tests workloads on complete nodes. A replica moves when its node dies, and two replicas never run at the same time.
 
 use std::{
     future::poll_fn,
@@ -39,7 +39,7 @@ pub(crate) const DB: usize = 4;
 pub(crate) const PORT: u16 = 8_080;
 pub(crate) const INGRESS: u16 = 9_000;
 
-/// The promises of a dead node end, and another one starts the replica.
+/// The time for the voters' promises to a dead node to expire, and for another node to start the replica.
 const MOVED_WITHIN: Duration = seconds(11);
 
 pub(crate) fn api() -> Name {
@@ -101,7 +101,7 @@ async fn world(seed: u64) -> World {
     world_with(seed, &[WEB, DB]).await
 }
 
-/// The same, whose workloads run on these hosts.
+/// Like [`world`], but the hosts in `on` run workloads.
 pub(crate) async fn world_with(seed: u64, on: &[usize]) -> World {
     let mut world = World::new(seed, PathCondition::default(), None);
     for (name, role) in
@@ -119,13 +119,13 @@ pub(crate) async fn world_with(seed: u64, on: &[usize]) -> World {
     world
 }
 
-/// The same with a workload that runs on `web`.
+/// Like [`world`], with a workload running on `web`.
 pub(crate) async fn running(seed: u64) -> World {
     let world = world(seed).await;
     let spec = Box::new(spec(&world, &[WEB, DB], "one"));
     change(&world, WorkloadAction::Put { name: api(), spec, changed: None }).await;
     moved(&world, WEB, seconds(10)).await;
-    // It begins on the preferred node; from then on any may have it.
+    // The workload starts on the preferred node. After that, any node may take it over.
     until("the others may take it over", seconds(10), || record(&world).lease.wanted == Wanted::Running).await;
     tokio::time::sleep(seconds(2)).await;
     world
@@ -139,7 +139,7 @@ pub(crate) fn cut(world: &World, one: usize, others: &[usize], cut: bool) {
     }
 }
 
-// AV-50: a replica moves when its node dies, also while the control plane is down.
+// AV-50: a replica moves when its node dies, even while the control plane is down.
 #[test]
 fn av50_a_replica_moves_though_every_control_node_is_down() {
     run(|| async {
@@ -158,9 +158,9 @@ fn av50_a_replica_moves_though_every_control_node_is_down() {
     });
 }
 
-// AV-51: a node that is cut off stops its replica before its promises end, and another one starts it within
+// AV-51: a node that is cut off stops its replica before the voters' promises expire, and another node starts it within
 // the 9 s that `workload check` shows.
-// AV-54 takes three tests: the time (here); what `check` shows; the refusal.
+// AV-54 is covered by three tests: the time (here); what `check` shows; the rejection.
 #[test]
 fn av51_a_cut_off_node_stops_its_replica_first() {
     run(|| async {
@@ -175,8 +175,8 @@ fn av51_a_cut_off_node_stops_its_replica_first() {
     });
 }
 
-// Requests arrive, and only the voters' answers are lost. They go on to prolong their promises, and it stops
-// all the same.
+// The node's requests arrive, and only the voters' responses are lost. The voters keep extending their promises, but
+// the node still stops its replica.
 #[test]
 fn a_node_that_hears_no_answer_ends_its_replica() {
     run(|| async {
@@ -192,8 +192,8 @@ fn a_node_that_hears_no_answer_ends_its_replica() {
     });
 }
 
-// A drained node stops its replica and says so, and the next one starts at once. While no other node is there,
-// it keeps it.
+// A drained node stops its replica and reports that, and the next node starts it immediately. If no other node is
+// available, the drained node keeps the replica.
 #[test]
 fn a_drained_node_hands_its_replica_over() {
     run(|| async {
@@ -220,7 +220,7 @@ fn a_drained_node_hands_its_replica_over() {
     });
 }
 
-// Without any relay the only replica stops on time, and returns by itself with the relays.
+// Without any relay, the only replica stops on time. It restarts automatically when the relays return.
 #[test]
 fn a_replica_returns_with_the_relays() {
     run(|| async {
@@ -239,7 +239,7 @@ fn a_replica_returns_with_the_relays() {
     });
 }
 
-// A replica outlives its node's process: the next one goes on with it, and replaces it only if it runs something old.
+// A replica survives its node's process. The next process adopts it, and replaces it only if it is out of date.
 #[test]
 fn a_restarted_node_keeps_its_replica() {
     run(|| async {
@@ -262,9 +262,10 @@ fn a_restarted_node_keeps_its_replica() {
     });
 }
 
-// AV-60: moved, restarted, stopped and started by hand, never twice and each time with a higher epoch.
-// AV-52 takes five tests: epochs that grow (here); no connection to an older one; no request either; a process's
-// variable; a container's.
+// AV-60: a workload is manually moved, restarted, stopped and started. It never runs twice, and its epoch increases
+// each time.
+// AV-52 is covered by five tests: increasing epochs (here); no connection to an older epoch; no request to one either;
+// the variable of a process; the variable of a container.
 #[test]
 fn av60_a_stopped_workload_runs_nowhere_and_starts_where_it_ran() {
     run(|| async {
@@ -300,7 +301,7 @@ fn av60_a_stopped_workload_runs_nowhere_and_starts_where_it_ran() {
     });
 }
 
-// A program that stops by itself is restarted on its node, and elsewhere if it goes on to fail there.
+// A program that exits is restarted on its node, and moves to another node if it keeps failing.
 #[test]
 fn a_program_that_only_fails_gets_another_node() {
     run(|| async {
@@ -317,7 +318,7 @@ fn a_program_that_only_fails_gets_another_node() {
     });
 }
 
-// A relay that leaves gives its vote to another one, and can be removed then.
+// A drained relay's vote passes to another relay, after which it can be removed.
 #[test]
 fn a_drained_relay_is_replaced_as_a_voter() {
     run(|| async {
@@ -336,8 +337,8 @@ fn a_drained_relay_is_replaced_as_a_voter() {
     });
 }
 
-/// The host tells every connection to the program's port which one it is, whether the replica runs there or not: only
-/// the node that runs it may connect anybody.
+/// Makes a host send its number on every connection to the program's port, whether or not the replica runs there. Only
+/// the node that runs the replica may forward connections to that port.
 pub(crate) fn answer(world: &World, index: usize) {
     let host = &world.hosts[index];
     let listener = host.applications.tcp_listen(SocketAddr::new(host.host.ip(), PORT)).unwrap();
@@ -350,8 +351,7 @@ pub(crate) fn answer(world: &World, index: usize) {
     });
 }
 
-/// Connects from a host to the workload. Returns the connection and the host that has answered, or nothing where it was
-/// reset.
+/// Connects from a host to the workload. Returns the connection and the responding host, or `None` after a reset.
 pub(crate) async fn connect(world: &World, from: usize) -> Option<(TcpStream, usize)> {
     let host = &world.hosts[from];
     let mut tcp = host.applications.tcp_connect(SocketAddr::new(host.host.ip(), INGRESS)).await.ok()?;
@@ -371,8 +371,8 @@ pub(crate) async fn next_byte(tcp: &mut TcpStream) -> Option<u8> {
     }
 }
 
-// Connections reach the replica wherever it runs, and wait while it does not run. Those to a lost node end once the
-// replica is elsewhere, whether or not anybody connects again.
+// Connections reach the replica wherever it runs, and wait while it is not running. Connections to a lost node are
+// closed once the replica runs elsewhere, even if no new connection is made.
 #[test]
 fn connections_reach_the_replica_wherever_it_runs() {
     run(|| async {
@@ -410,7 +410,7 @@ fn connections_reach_the_replica_wherever_it_runs() {
     });
 }
 
-/// Lets something go wrong, or an operator change something.
+/// Injects a random fault or operator change.
 async fn trouble(world: &mut World, rng: &mut StdRng) {
     let (index, relays) = (rng.random_range(0..5), [AMS, FRA, PAR]);
     let is_up = world.hosts[index].node.is_some();
@@ -427,7 +427,7 @@ async fn trouble(world: &mut World, rng: &mut StdRng) {
                 ReplicaOrder::MoveTo(world.hosts[DB].id.unwrap()),
             ];
             let action = WorkloadAction::Order { name: api(), order: orders[rng.random_range(0..4)] };
-            // It is refused while a majority is missing, or where it makes no sense.
+            // The proposal is rejected if there is no quorum, or if it is not valid in this state.
             let proposal = world.propose(Action::Capability(CapabilityAction::Workload(action)));
             let _ = tokio::time::timeout(seconds(2), proposal).await;
         }
@@ -446,7 +446,7 @@ async fn trouble(world: &mut World, rng: &mut StdRng) {
     }
 }
 
-// Whatever fails, two replicas never run, and in quiet times one does.
+// Two replicas never run under any failure, and one replica runs once things settle.
 #[test]
 fn two_replicas_never_run() {
     for seed in 0..5 {

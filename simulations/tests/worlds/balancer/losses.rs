@@ -1,4 +1,4 @@
-//! Balancers and their epochs when the control nodes are lost, and when a host is removed by force.
+//! Tests balancers and their epochs when the control nodes are lost, and when a host is forcibly removed.
 
 use postroad_cluster::{
     balancer::{epochs::KnownEpoch, view::BalancerSpec},
@@ -49,7 +49,7 @@ fn held(places: &Places, index: usize) -> Option<u64> {
     Some(snapshot.content.database_epochs.get(&orders())?.get("db-1")?.epoch)
 }
 
-/// After the backup, `db-1` becomes the primary and is lost with its follower. Only the snapshot of `web` knows that.
+/// After the backup, `db-1` becomes the primary and is then lost with its follower. Only `web`'s snapshot records that.
 #[test]
 fn no_epoch_goes_back_in_a_restore_and_the_old_primary_gets_no_writes() {
     run(|| async {
@@ -86,7 +86,7 @@ fn no_epoch_goes_back_in_a_restore_and_the_old_primary_gets_no_writes() {
             assert_eq!(held(&places, index), Some(2));
         }
 
-        // The databases were set up anew between two snapshots. The later one counts, whichever is shown first.
+        // The databases were recreated between two snapshots. The later snapshot wins, whichever is presented first.
         let listed = places.spec(3).databases["db-1"].clone();
         let shown = |(index, later, cluster, epoch): (usize, u64, &str, u64)| {
             let known = KnownEpoch { listed: listed.clone(), cluster: Some(cluster.to_owned()), epoch };

@@ -1,10 +1,10 @@
-//! An original on whole nodes: taken over, replaced by clones, and given back.
+//! Tests original containers on complete nodes: adopting them, replacing them with clones, and releasing them.
 
 use postroad_actors::{control::status::leader_facts, problem::ProblemAges, status::status};
 
 use super::*;
 
-/// A world in which the original runs on the second host, which is not the preferred one, and is being adopted.
+/// A simulation in which the original is being adopted. It runs on the second host, which is not the preferred one.
 async fn adopting(
     seed: u64,
     kind: ContainerKind,
@@ -31,7 +31,7 @@ pub(super) async fn give_back(world: &World) {
     expect(world, "the workload is removed", 60, || control.state().workloads.workloads.is_empty()).await;
 }
 
-// AV-10 takes three tests: each kind as it runs (here); each mode; a real engine.
+// AV-10 is covered by three tests: each kind while it is running (here); each mode; a real engine.
 #[test]
 fn an_original_is_taken_over_and_given_back_without_a_restart() {
     for (kind, policy) in KINDS.into_iter().zip([Policy::STRICT, Policy::AVAILABLE, Policy::STRICT]) {
@@ -122,8 +122,8 @@ fn nothing_starts_beside_an_original_that_has_no_keeper_yet() {
     });
 }
 
-// AV-60 takes five tests: the original and its clone (here); a node that is no longer listed; placements and status
-// after a stop; standbys; the start.
+// AV-60 is covered by five tests: the original and its clone (here); a node that is no longer listed; placements and
+// status after a stop; standbys; the start.
 #[test]
 fn av60_a_stopped_original_stays_stopped_through_a_reboot_until_it_is_given_back() {
     run(|| async {
@@ -179,7 +179,7 @@ fn clones_replace_those_parts_of_an_original_that_are_stopped_or_gone_before_its
 fn an_original_gets_its_restart_policy_back_if_its_workload_is_removed_before_the_takeover() {
     run(|| async {
         let (world, before) = adopting(66, ContainerKind::Compose, Policy::STRICT, Some(EngineFault::Hang)).await;
-        // Its node still hears the control node, and gets no lease.
+        // The node can still reach the control node, but cannot get a lease.
         cut(&world, B, &[FRA, PAR], true);
         world.engines.fail(host(B), None);
         let is_disarmed = || containers(&world, B).iter().all(|container| container.restart_policy == "no");
@@ -195,14 +195,14 @@ fn an_original_gets_its_restart_policy_back_if_its_workload_is_removed_before_th
     });
 }
 
-/// Whether the control node says that another node could take the running workload over.
+/// Whether the control node reports that another node could take over the running workload.
 fn names_a_spare(world: &World) -> bool {
     let (node, seen) = (world.control().unwrap(), ProblemAges::default());
     let shown = status(node.components(), leader_facts(node.control(), &seen), &[], &seen);
     shown.workloads.iter().any(|workload| !workload.replicas.is_empty() && workload.spares().next().is_some())
 }
 
-// AV-50: the replica's host is the only control node, and dies as soon as a spare is named.
+// AV-50: the replica's host is the only control node, and it dies as soon as a spare is reported.
 #[test]
 fn av50_a_spare_is_named_only_once_it_would_take_over() {
     for is_adopted in [true, false] {

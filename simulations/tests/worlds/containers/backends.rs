@@ -1,4 +1,5 @@
-//! Addresses that name a service of a project, at an ingress on another node and on the replica's own.
+//! Tests addresses that select a service of a Compose project, through an ingress on another node and on the replica's
+//! own node.
 
 use std::{convert::Infallible, sync::Arc};
 
@@ -16,7 +17,7 @@ use super::{services::pid, *};
 
 const ADDRESSES: &str = "http://web.test http://worker.test#service=worker";
 
-/// A request after which a simulated program keeps its connection.
+/// A request after which a simulated program keeps its connection open.
 const VISIT: &str = concat!(
     r#"GET /visit/{"number":1,"is_write":false,"is_streamed":false,"takes_ms":0,"is_dropped":false,"admitted":null}"#,
     " HTTP/1.1\r\n\r\n"
@@ -34,7 +35,7 @@ impl Body for NoBody {
     }
 }
 
-/// The real tries and idle connections of a node's ingress.
+/// The real retry logic and idle connection pool of a node's ingress.
 struct Ingress {
     node: Arc<NodeContext>,
     forwarder: Forwarder<ReplicaStream>,
@@ -53,7 +54,7 @@ impl Ingress {
         HttpRoute::new(view, route::find(view, host, "/").unwrap())
     }
 
-    /// Whether a request is answered within a second.
+    /// Whether a request gets a response within a second.
     async fn answers(&self, route: &HttpRoute) -> bool {
         let request =
             Request { route, method: "GET", is_http2: false, session: None, is_long_poll: false, has_page: false };
@@ -62,14 +63,14 @@ impl Ingress {
         timeout(seconds(1), passing).await.is_ok_and(|ended| ended.answer.is_ok())
     }
 
-    /// Whether the addresses of `web` and of `worker` answer. Each request finds the other's idle connection.
+    /// Whether the addresses of `web` and `worker` respond. Each request finds the other's idle connection in the pool.
     async fn both_answer(&self) -> [bool; 2] {
         [self.answers(&self.route("web.test")).await, self.answers(&self.route("worker.test")).await]
     }
 
     async fn send(&self, connection: Connection<ReplicaStream>) -> Result<(u16, ()), Unanswered<NoBody, Infallible>> {
         let (Connection::Stream(mut stream) | Connection::Http2(mut stream)) = connection;
-        // If the request is not taken, the next read says why.
+        // If the request is not accepted, the next read reports why.
         let _ = stream.write_all(VISIT.as_bytes()).await;
         let mut answer = Vec::new();
         while !answer.ends_with(b"\r\n\r\n") {
@@ -85,7 +86,7 @@ impl Ingress {
     }
 }
 
-/// A proven project on the first host, with [`ADDRESSES`] there and at the edge. With two hosts it has a lease.
+/// A proven project on the first host, with [`ADDRESSES`] on that host and on the edge. With two hosts it has a lease.
 async fn project(seed: u64, hosts: usize) -> World {
     let world = world(seed).await;
     let mut spec = spec(&world, ContainerKind::Compose, Policy::STRICT);
@@ -104,7 +105,7 @@ async fn edit(world: &World, edit: impl FnOnce(&mut WorkloadSpec)) {
     change(world, WorkloadAction::Put { name: api(), spec, changed: Some(known.changed) }).await;
 }
 
-/// Gives one service another image.
+/// Changes the image of one service.
 async fn update(world: &World, service: &str) {
     let image = program("v2", ContainerKind::Compose).containers.unwrap().images.remove(service).unwrap();
     edit(world, |spec| _ = spec.program.containers.as_mut().unwrap().images.insert(service.to_owned(), image)).await;
@@ -125,7 +126,7 @@ fn each_address_reaches_its_own_service_also_while_the_other_is_down() {
                 assert!(world.engines.start(host(A), &stopped.id));
                 sleep(seconds(5)).await;
             }
-            // The service listens there, but no address names the two together.
+            // The service listens on that port, but no address refers to this combination of service and port.
             let backend = Backend { service: "worker".to_owned(), port: Some(PORT) }.id();
             assert!(!ingress.answers(&HttpRoute { backend, ..ingress.route("worker.test") }).await);
             assert_sound(&world);

@@ -1,4 +1,4 @@
-//! The command before a rollout as a one-off container, with the real driver.
+//! Tests the command that runs before a rollout as a one-off container, using the real driver.
 
 use super::*;
 
@@ -17,7 +17,7 @@ fn runs(world: &World, version: &str) -> bool {
     replicas(world).contains(&(host(A), version.to_owned()))
 }
 
-/// A one-off has no digest of settings.
+/// One-off containers are excluded by their empty settings digest.
 fn runs_web(world: &World) -> bool {
     containers(world, A).iter().any(|it| it.service == "web" && !it.settings.is_empty() && it.pid().is_some())
 }

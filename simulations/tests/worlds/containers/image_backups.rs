@@ -1,4 +1,4 @@
-//! One host backs up and restores the images of a site without data, and the site does not notice.
+//! Tests that a single host can back up and restore the images of a workload without data, and without disrupting it.
 
 use postroad_cluster::workload::{
     WorkloadAction,

@@ -1,11 +1,12 @@
-//! A project has Compose's life: its containers last, what has finished stays so, and a stop by hand holds.
+//! Tests that a project follows the Compose life cycle: containers are kept, finished services are not rerun, and a
+//! manual stop is respected.
 
 use postroad_actors::ports::command::CommandRequest;
 use postroad_simulations::replicas::SimEngines;
 
 use super::{services::pid, *};
 
-/// A project that runs on the first host, and names so many hosts. Its clones have a seed, which has finished.
+/// A project that runs on the first of its `hosts` hosts. Its clones include a seeding job, which has finished.
 async fn project(seed: u64, policy: Policy, hosts: usize, is_adopted: bool) -> World {
     let world = world(seed).await;
     let mut spec = spec(&world, ContainerKind::Compose, policy);
@@ -31,7 +32,7 @@ fn id(world: &World, service: &str) -> String {
     containers(world, A).into_iter().find(|container| container.service == service).unwrap().id
 }
 
-/// Waits until the project serves, and checks that it has the containers that it had before.
+/// Waits until the project is serving, and checks that it still has the same containers.
 async fn returns(world: &World, before: &[String], after: &str) {
     let runs = || pid(world, "web").is_some() && pid(world, "worker").is_some();
     expect(world, &format!("it runs after {after}"), 120, runs).await;
@@ -47,7 +48,7 @@ async fn stop(world: &World) {
     assert_eq!(replicas(world), []);
 }
 
-/// Has the engine carry out the next start of the worker only after a long while.
+/// Makes the engine delay the next start of the worker for a long time.
 async fn delay_a_restart(world: &World) {
     world.engines.fail(host(A), Some(EngineFault::LateStarts));
     world.engines.crash_container(host(A), &id(world, "worker"));
@@ -131,7 +132,7 @@ fn a_late_start_runs_nothing_in_a_stopped_project_and_nothing_twice_in_a_restart
     }
 }
 
-/// Names the second host too, and waits until it could take over.
+/// Adds the second host to the workload, and waits until that host could take over.
 async fn gain_lease(world: &World) {
     let known = record(world);
     let on = [A, B].map(|index| world.hosts[index].id.unwrap()).into();
@@ -139,7 +140,7 @@ async fn gain_lease(world: &World) {
     change(world, WorkloadAction::Put { name: api(), spec, changed: Some(known.changed) }).await;
     let is_confirmed = || record(world).has_lease() && record(world).unconfirmed().is_none();
     expect(world, "the lease is confirmed", 60, is_confirmed).await;
-    // The second host has to hear that it may take over.
+    // The second host has to learn that it may take over.
     sleep(seconds(10)).await;
 }
 

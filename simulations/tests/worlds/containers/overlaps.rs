@@ -1,4 +1,4 @@
-//! Services that need 15 s to start, and are replaced beside their old containers under requests (AV-15).
+//! Tests services that take 15 s to start and are replaced under load while their old containers keep running (AV-15).
 
 use std::cell::RefCell;
 
@@ -19,16 +19,16 @@ const WAIT_MAX: Duration = Duration::from_millis(200);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Shape {
-    /// `web` has the key, and the project has one host.
+    /// `web` is marked to start first, and the project has one host.
     OneHost,
     Leased,
-    /// The same from originals.
+    /// Like `Leased`, but adopted from original containers.
     Adopted,
-    /// `web` has no key, but a URL in available mode.
+    /// `web` is not marked to start first, but has a URL in available mode.
     Available,
     /// `web` has two containers.
     Scaled,
-    /// `web` is a proxy that resolves once, and `worker` has the key.
+    /// `web` is a proxy that resolves its backend only once, and `worker` is marked to start first.
     BehindProxy,
 }
 
@@ -36,7 +36,7 @@ const SHAPES: [Shape; 6] =
     [Shape::OneHost, Shape::Leased, Shape::Adopted, Shape::Available, Shape::Scaled, Shape::BehindProxy];
 
 impl Shape {
-    /// The service that is replaced, and the one that runs on.
+    /// The service that is replaced, and the service that keeps running.
     fn services(self) -> [&'static str; 2] {
         if self == Self::BehindProxy { ["worker", "web"] } else { ["web", "worker"] }
     }
@@ -92,7 +92,7 @@ impl Shape {
         running
     }
 
-    /// Begins an update to `v2`, and waits until its containers have started.
+    /// Starts an update to `v2`, and waits until its containers have started.
     async fn overlap(self, world: &World) {
         let before = self.running(world).len();
         set(world, self.good("v2")).await;
@@ -105,14 +105,14 @@ fn client(world: &World) -> SimNetwork {
     world.hosts[EDGE].applications.clone()
 }
 
-/// The version that answers a request well.
+/// Sends a request, and returns the version that responded if it succeeded.
 async fn visit(network: SimNetwork) -> Option<String> {
     let answer = timeout(seconds(10), ask(network)).await.ok()??;
     let (_, body) = answer.strip_prefix("HTTP/1.1 200")?.split_once("\r\n\r\n")?;
     Some(body.split(' ').next()?.to_owned())
 }
 
-/// Waits until a version answers.
+/// Waits until `version` responds.
 async fn answers(world: &World, version: &str) {
     let began = Instant::now();
     while visit(client(world)).await.as_deref() != Some(version) {
@@ -121,8 +121,8 @@ async fn answers(world: &World, version: &str) {
     }
 }
 
-/// Does something under twenty requests a second. Returns the versions that have answered in their order, each once
-/// for a row of requests. `-` stands for a request that has failed or has waited too long.
+/// Runs `work` under twenty requests per second. Returns the versions that responded, in order and with consecutive
+/// duplicates removed. `-` stands for a request that failed or took too long.
 async fn served_during(network: SimNetwork, work: impl Future<Output = ()>) -> Vec<String> {
     let requests = RefCell::new(JoinSet::new());
     let visitors = async {
@@ -146,7 +146,7 @@ async fn served_during(network: SimNetwork, work: impl Future<Output = ()>) -> V
     served
 }
 
-/// Waits for the end of a rollout, during which the status must never doubt that the project runs.
+/// Waits for a rollout to finish, and asserts that the status shows the project as running throughout.
 async fn ends_running(world: &World, state: RolloutState, revision: u32) {
     let has_ended = || {
         let status = shown(world);

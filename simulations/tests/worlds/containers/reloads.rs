@@ -1,8 +1,8 @@
-//! Containers while their node replaces its worker.
+//! Tests containers while their node replaces its worker.
 
 use super::*;
 
-/// Reloads the first host under requests, and waits until the new worker has settled.
+/// Reloads the first host under load, and waits until the new worker has settled. Returns the failed requests.
 async fn lost_by_reload(world: &mut World) -> Vec<Option<String>> {
     let client = world.hosts[EDGE].applications.clone();
     let reloading = async {
@@ -28,7 +28,7 @@ fn containers_serve_through_a_reload_while_their_engine_hangs() {
     }
 }
 
-// AV-30: the old slot is asked at its own port, and gets the requests until the new one is healthy.
+// AV-30: the old slot is checked on its own port, and receives the requests until the new slot is healthy.
 #[test]
 fn both_slots_of_a_deployment_keep_their_parts_through_a_reload() {
     run(|| async {

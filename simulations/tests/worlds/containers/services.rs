@@ -1,4 +1,5 @@
-//! The services of a project on whole nodes: each restarts and changes alone, and the lease covers all of them.
+//! Tests the services of a project on complete nodes. Each service restarts and updates independently, and the lease
+//! covers all of them.
 
 use super::*;
 
@@ -22,7 +23,7 @@ pub(super) fn pid(world: &World, service: &str) -> Option<u32> {
     containers(world, A).iter().filter(|it| it.service == service).find_map(Container::pid)
 }
 
-/// The first version with another image for its worker.
+/// The first version, with a different image for its worker.
 fn with_worker(version: &str) -> ProgramSpec {
     let (mut first, other) = (program("v1", ContainerKind::Compose), program(version, ContainerKind::Compose));
     let image = other.containers.unwrap().images.remove("worker").unwrap();

@@ -1,4 +1,4 @@
-//! When a node stops containers, and what it does when their start is held up.
+//! Tests when a node stops containers, and what it does when their start is delayed.
 
 use std::net::SocketAddr;
 
@@ -12,7 +12,7 @@ use super::*;
 
 const CLAIMANT: &str = "node/claimants/api";
 
-// The route closes first, and the stop signal waits for the requests under way, though not for ever.
+// The route closes first. The stop signal then waits for in-flight requests, up to a time limit.
 #[test]
 fn strict_containers_get_their_stop_signal_when_their_connections_have_closed() {
     for closes in [true, false] {
@@ -57,7 +57,7 @@ fn a_holder_whose_engine_starts_nothing_gives_way_and_has_not_failed() {
 
 #[test]
 fn a_takeover_right_after_a_prune_pulls_at_once() {
-    // Standbys look every 30 s, so one of these prunes comes long before the next look.
+    // Standbys check their images every 30 s, so one of these prunes happens long before the next check.
     for offset in [0, 10, 20] {
         run(move || async move {
             let mut world = running(6, ContainerKind::Container, Policy::STRICT).await;
@@ -69,7 +69,7 @@ fn a_takeover_right_after_a_prune_pulls_at_once() {
     }
 }
 
-// The keeper's proof does not cover such a container, so the lease is kept until the engine has removed it.
+// The keeper's proof does not cover such a container, so the lease is held until the engine has removed it.
 #[test]
 fn no_replica_starts_beside_a_container_that_its_keeper_cannot_hold() {
     run(|| async {

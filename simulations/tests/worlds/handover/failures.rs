@@ -1,4 +1,4 @@
-//! Handovers that are deferred, or go wrong in the middle.
+//! Tests handovers that are deferred or that fail partway through.
 
 use postroad_actors::ports::handover::{Detached, Stragglers};
 use postroad_cluster::command::Action;
@@ -39,7 +39,7 @@ fn a_peer_that_is_down_and_has_no_flows_holds_no_reload_up() {
         sleep(seconds(70)).await;
         expect_end(&mut waiting, End::Reset, seconds(1)).await;
 
-        // It has no circuit now, so this connection waits for a path, and goes on waiting in the next worker.
+        // The node has no circuit now, so this connection waits for a path, and keeps waiting in the next worker.
         let mut near = fleet.connect(NEAR_PORT).await;
         send(&mut *near.write, 5, 0, 100).await.unwrap();
         sleep(seconds(1)).await;

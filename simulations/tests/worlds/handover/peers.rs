@@ -1,4 +1,4 @@
-//! Peers of an earlier release, and peers that break the rules of a handover.
+//! Tests handovers with peers that run an earlier release or violate the handover protocol.
 
 use postroad_actors::ports::handover::{Detached, Stragglers};
 use postroad_cluster::{

@@ -1,4 +1,4 @@
-//! Flows to a workload's replica: those of applications, and those whose application is the consumer's own process.
+//! Tests handovers of flows to a workload's replica, both from applications and from the consumer's own process.
 
 use std::{collections::BTreeSet, future::poll_fn, sync::Arc};
 
@@ -32,7 +32,7 @@ async fn served(seed: u64) -> (World, Arc<dyn TcpListener>) {
     (world, replica)
 }
 
-/// The replica's next connection that stays open. Those of readiness checks end at once.
+/// Accepts the replica's next connection that stays open. Connections from readiness checks close immediately.
 async fn accept(replica: &dyn TcpListener) -> TcpStream {
     loop {
         let mut tcp = within("a connection opens", seconds(3), replica.accept()).await.unwrap();
@@ -47,7 +47,7 @@ async fn connect(world: &World) -> TcpStream {
     db.applications.tcp_connect((db.host.ip(), INGRESS).into()).await.unwrap()
 }
 
-/// A connection from the process of `db`, as its ingress makes them.
+/// A connection from `db`'s own process, like those that its ingress opens.
 async fn own_stream(world: &World) -> ReplicaStream {
     let node = world.hosts[DB].node.as_ref().unwrap();
     let links = node.context().snapshot().unwrap().content.links.clone();
@@ -88,7 +88,7 @@ fn a_stream_of_the_process_itself_outlives_reloads_of_the_other_end() {
         let (mut stream, mut far) = (own_stream(&world).await, accept(&*replica).await);
         send(&mut *far.write, 5, 0, 1).await.unwrap();
         let mut echoed = vec![stream.read_u8().await.unwrap()];
-        // Nobody reads the stream meanwhile, and its window is full.
+        // The stream is not read in the meantime, so its window is full.
         let sent = 1 + fill(&mut *far.write, 5, 1).await;
         for _ in 0..2 {
             assert_eq!(world.reload(WEB).await, Ok(Detached { kept: 1, reset: 0 }));

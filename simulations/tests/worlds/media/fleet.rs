@@ -1,4 +1,5 @@
-//! Three control nodes and some balancers, which are checked against what really happened whenever time passes.
+//! Three control nodes and several balancers. Whenever time advances, the balancers are checked against the true
+//! history.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -36,7 +37,7 @@ use crate::support::{ms, seconds};
 /// The host of the first balancer.
 pub(super) const FIRST: usize = CONTROLS;
 
-/// How often balancers look at their relays, and are checked.
+/// How often balancers observe their relays and are checked.
 const STEP: Duration = ms(50);
 
 pub(super) fn name(text: &str) -> Name {
@@ -47,23 +48,23 @@ pub(super) struct MediaFleet {
     pub(super) world: World,
     /// The first table, with the relays `a` to `d`.
     pub(super) table: Table,
-    /// Relays that are lost to one host.
+    /// Relays that are unreachable from a single host.
     pub(super) lost: BTreeSet<(usize, Name)>,
-    /// A host whose disk is losing power: what it does from then on does not count.
+    /// A host whose disk is losing power. Its behavior from then on is ignored.
     pub(super) powerless: Option<usize>,
     dead_since: BTreeMap<Name, Instant>,
-    /// Since when hosts reach no control node.
+    /// When each isolated host lost contact with all control nodes.
     isolated_since: BTreeMap<usize, Instant>,
-    /// Every version, with the moment at which a control node first had it.
+    /// Every version, with the time at which a control node first had it.
     published: BTreeMap<Version, (Instant, Table, Findings)>,
-    /// By host, over all of its starts.
+    /// The highest version that each host has had, across restarts.
     highest: BTreeMap<usize, Option<Version>>,
-    /// Where the first balancer with each version has placed.
+    /// The relay that the first balancer with each version chose.
     placed: BTreeMap<Version, Name>,
 }
 
 impl MediaFleet {
-    /// Returns once all balancers place.
+    /// Creates the fleet, and waits until all balancers place requests.
     pub(super) async fn new(seed: u64, balancers: usize, mut table: Table) -> Self {
         let mut world = World::new(seed, PathCondition::default(), None);
         for name in ["ams", "ber", "cph"] {
@@ -81,7 +82,7 @@ impl MediaFleet {
             let node = world.enrolment(index, token).unwrap().await.unwrap();
             world.enrolled(index, node);
         }
-        // Only now, since each join costs every running node two snapshots.
+        // Start the balancers only now, because each join sends every running node two snapshots.
         for index in FIRST..world.hosts.len() {
             world.start(index).await.unwrap();
         }
@@ -134,7 +135,7 @@ impl MediaFleet {
         self.balancers().filter(|index| self.place(*index).is_ok()).count()
     }
 
-    /// Proposes a table at a control node, if that runs, and does not wait for the outcome.
+    /// Proposes a table on a control node if that node is running. Does not wait for the outcome.
     pub(super) fn publish(&self, control: usize, table: Table) {
         let Some(node) = &self.world.hosts[control].node else { return };
         let service = Arc::clone(node.service().expect("it is a control node"));
@@ -163,7 +164,7 @@ impl MediaFleet {
         self.isolated_since.clear();
     }
 
-    /// What the host has not synced is lost.
+    /// Reboots a host. Data that it has not synced is lost.
     pub(super) async fn reboot(&mut self, index: usize) {
         self.world.crash(index);
         self.powerless = None;
@@ -184,7 +185,7 @@ impl MediaFleet {
         }
     }
 
-    /// Waits until all balancers place by the newest version, in which all relays are up.
+    /// Waits until all balancers use the newest version, in which all relays are up.
     pub(super) async fn settle(&mut self) {
         let is_settled = |fleet: &Self| {
             let Some((newest, (_, _, findings))) = fleet.published.last_key_value() else { return false };

@@ -1,4 +1,4 @@
-//! A compromised control node signs snapshots for a balancer that reaches no other.
+//! Tests a compromised control node that signs snapshots for a balancer that cannot reach any other control node.
 
 use std::sync::{Arc, Mutex};
 
@@ -24,10 +24,10 @@ use crate::{
     support::{ms, run, seconds},
 };
 
-/// The host of that control node.
+/// The host of the compromised control node.
 const THIEF: usize = 1;
 
-/// What the thief is to send, and what he has heard last.
+/// What the attacker will send next, and what it last received.
 #[derive(Default)]
 struct Exchange {
     next: Option<SignedSnapshot>,
@@ -59,7 +59,7 @@ struct Case {
     fleet: MediaFleet,
     stolen: Arc<NodeContext>,
     exchange: Arc<Mutex<Exchange>>,
-    /// The last snapshot of the true control nodes.
+    /// The last snapshot from the legitimate control nodes.
     good: Arc<ActiveSnapshot>,
 }
 
@@ -79,7 +79,7 @@ impl Case {
         Self { fleet, stolen, exchange, good }
     }
 
-    /// The good snapshot with another version, and changes in the table and outside of it.
+    /// Signs the good snapshot with another version, and with changes both inside and outside the table.
     fn sign(&self, version: u64, hash_fields: u32) -> SignedSnapshot {
         let mut content = self.good.content.clone();
         content.flow_wait_seconds += 1;
@@ -98,7 +98,7 @@ impl Case {
         sign_snapshot(&keys.snapshot, self.stolen.me, keys.snapshot_key_signature.unwrap(), header, Some(content))
     }
 
-    /// Sends a snapshot that has to change nothing, and returns the reason in the next report.
+    /// Sends a snapshot, asserts that it changes nothing, and returns the reason given in the next report.
     async fn refused(&mut self, signed: SignedSnapshot) -> String {
         self.exchange.lock().unwrap().next = Some(signed);
         self.fleet.until("it is fetched", seconds(40), |_| self.exchange.lock().unwrap().next.is_none()).await;
@@ -152,8 +152,8 @@ fn bad_snapshots_are_refused_whole_and_move_no_floor() {
     });
 }
 
-// No race between two control nodes explains these.
-// CA-3 takes two tests: equal and lower versions (here); the audited way back.
+// A race between two control nodes cannot explain these snapshots.
+// CA-3 is covered by two tests: equal and lower versions (here); the audited rollback.
 #[test]
 fn repeated_older_and_altered_snapshots_are_reported() {
     run(|| async {
@@ -179,12 +179,12 @@ fn an_unreadable_part_disables_its_capability_alone_and_a_newer_level_is_refused
 
         let mut content = case.good.content.clone();
         content.flow_wait_seconds = 77;
-        // The empty view of workloads is one byte before the view of media. A part of level 200 takes its place.
+        // The empty workload view is the single byte before the media view. Replace it with a part of level 200.
         let without_media = codec::encode(&NodeSnapshot { media: MediaView::default(), ..content.clone() });
         let mut bytes = codec::encode(&content);
         let at = bytes.iter().zip(&without_media).position(|(with, without)| with != without).unwrap() - 1;
         assert_eq!(bytes.splice(at..=at, [2, 200, 0]).collect::<Vec<_>>(), [0]);
-        // A renewal comes without its content, so it is accepted only by the bytes that were signed, also after a restart.
+        // A renewal has no content, so it can only be verified against the signed bytes, including after a restart.
         for (version, is_renewal) in [(floor + 2, false), (floor + 3, true), (floor + 4, true)] {
             let signed = case.sign_bytes(version, bytes.clone());
             let signed = SignedSnapshot { content: signed.content.filter(|_| !is_renewal), ..signed };
@@ -198,7 +198,7 @@ fn an_unreadable_part_disables_its_capability_alone_and_a_newer_level_is_refused
             if version == floor + 3 {
                 case.fleet.pass(seconds(1)).await;
                 case.fleet.reboot(FIRST).await;
-                // A request from before the crash would take the next snapshot away.
+                // A request from before the crash would otherwise consume the next snapshot.
                 case.fleet.pass(seconds(1)).await;
             }
         }

@@ -1,4 +1,4 @@
-//! Hosts that start with a wrong clock.
+//! Tests hosts that start with a wrong clock.
 
 use std::time::Duration;
 
@@ -18,7 +18,7 @@ use crate::{
 
 const MINUTE_MS: i64 = 60_000;
 
-/// Has all hosts be off for four hours, and starts these ones with a clock that is three hours behind.
+/// Turns all hosts off for four hours, and starts those in `behind` with a clock that is three hours behind.
 async fn start_behind(world: &mut World, behind: &[usize]) {
     for index in 0..world.hosts.len() {
         world.crash(index);
@@ -30,7 +30,7 @@ async fn start_behind(world: &mut World, behind: &[usize]) {
     }
 }
 
-/// Whether a node counts by its host's clock, and has a snapshot of that time.
+/// Whether a node's time follows its host's clock, and its snapshot was issued at about that time.
 fn is_in_time(world: &World, index: usize) -> bool {
     let (host, node) = (&world.hosts[index], world.hosts[index].node.as_ref().unwrap().context());
     let issued = node.snapshot().unwrap().header.issued;
@@ -45,7 +45,7 @@ async fn set_right(world: &World, behind: &[usize], within: Duration) {
     until(&format!("{behind:?} are in time"), within, || running().all(|index| is_in_time(world, index))).await;
 }
 
-/// A plain node hears the time from its control node. That one hears it from the reports of the nodes, each minute.
+/// A plain node learns the time from its control node, which learns it from the nodes' reports once a minute.
 #[test]
 fn a_node_comes_back_when_its_clock_is_set_right() {
     for (behind, within) in [(&[1][..], 40), (&[AMS], 200), (&[AMS, 1, 2], 200)] {
@@ -58,7 +58,8 @@ fn a_node_comes_back_when_its_clock_is_set_right() {
     }
 }
 
-/// A control node confirms three hours. Half an hour comes with a snapshot, while the host's clock is still behind.
+/// A jump of three hours is confirmed by a control node. A jump of half an hour arrives with a snapshot, while the
+/// host's clock is still behind.
 #[test]
 fn a_time_that_has_leapt_forward_outlives_the_worker() {
     for (behind_minutes, is_set_right) in [(180, true), (30, false)] {
@@ -114,7 +115,7 @@ fn a_jump_that_nobody_confirms_is_not_followed() {
     });
 }
 
-/// A drain gives flows ten minutes, which have long passed by that clock.
+/// A drain gives flows ten minutes, which have long passed according to the relay's clock.
 #[test]
 fn a_relay_whose_clock_is_ahead_does_not_end_its_drain_early() {
     run(|| async {
@@ -137,7 +138,7 @@ fn a_relay_whose_clock_is_ahead_does_not_end_its_drain_early() {
     });
 }
 
-/// Its first snapshot moves its time forward by more than the pause lasts.
+/// The host's first snapshot advances its time by more than the length of the pause.
 #[test]
 fn a_reinstalled_host_whose_clock_is_behind_keeps_out_of_leases_as_long_as_any() {
     run(|| async {

@@ -1,4 +1,4 @@
-//! Three control nodes with a strict workload, of which one is reinstalled, or two are lost.
+//! Tests three control nodes that run a strict workload, when one node is reinstalled or two are lost.
 
 use postroad_actors::{
     control::status::leader_facts,
@@ -29,7 +29,7 @@ async fn world(seed: u64) -> World {
     world
 }
 
-/// The status of a host, once its problems have lasted.
+/// The status of a host, after its problems have persisted long enough to be reported.
 async fn settled_status(world: &World, index: usize) -> Status {
     let (node, seen) = (world.hosts[index].node.as_ref().unwrap(), ProblemAges::default());
     let look = || status(node.components(), leader_facts(node.control(), &seen), &[], &seen);

@@ -1,4 +1,4 @@
-//! Replicas while their node replaces its worker, or stops.
+//! Tests replicas while their node replaces its worker or stops.
 
 use std::time::Duration;
 
@@ -23,7 +23,7 @@ async fn strict(seed: u64) -> World {
     world
 }
 
-/// The workers of these hosts leave together, and the next ones start after a gap.
+/// Stops the workers of these hosts together, and starts the next workers after `gap`.
 async fn reload_with_gap(world: &mut World, hosts: &[usize], gap: Duration) {
     for detached in world.hand_over(hosts, Stragglers::Defer).await {
         detached.unwrap();
@@ -56,8 +56,8 @@ fn a_strict_replica_serves_through_reloads_of_its_holder_its_voters_and_its_cons
                 reload_with_gap(&mut world, hosts, ms(100)).await;
                 sleep(seconds(3)).await;
             }
-            // The holder and all voters are away together. The holder leaves first, because it needs a relay to tell its
-            // consumer, and would rightly defer its reload without one.
+            // The holder and all voters are down together. The holder hands over first, because it needs a relay to
+            // notify its consumer, and would correctly defer its reload without one.
             world.hand_over(&[DB], Stragglers::Defer).await.remove(0).unwrap();
             reload_with_gap(&mut world, &[AMS, FRA, PAR], ms(100)).await;
             world.take_over(DB).await.unwrap();
@@ -94,7 +94,7 @@ fn a_lease_outlasts_a_slow_handover_and_a_rollback_but_not_a_worker_that_never_c
         world.take_over(DB).await.unwrap();
         sleep(seconds(20)).await;
 
-        // Soon after a reload, a takeover is as fast as ever, also with a voter that has restarted since.
+        // Shortly after a reload, a takeover is as fast as usual, even if a voter has restarted since.
         world.reload(PAR).await.unwrap();
         sleep(seconds(10)).await;
         world.reload(FRA).await.unwrap();
@@ -155,7 +155,7 @@ fn a_trial_and_the_record_of_a_failure_go_on_through_reloads() {
         sleep(seconds(10)).await;
         assert_eq!(heard(&world, DB).failure, failure);
 
-        // The checks go on too.
+        // Health checks also continue.
         world.replicas.afflict(&api(), host(DB), Some(Defect::Unhealthy));
         until("it is restarted", seconds(120), || world.replicas.started() == 3).await;
     });
@@ -216,7 +216,7 @@ fn a_node_that_stops_waits_for_the_requests_at_its_replica_but_not_for_ever() {
     }
 }
 
-/// Has a worker leave, come or die, or lets something else happen meanwhile.
+/// Injects a random event, such as a worker handover, a worker crash or a partition.
 async fn trouble(world: &mut World, rng: &mut StdRng) {
     let index = [DB, DB, PAR, PAR, AMS, FRA][rng.random_range(0..6)];
     let is_up = world.hosts[index].node.is_some();
@@ -228,7 +228,7 @@ async fn trouble(world: &mut World, rng: &mut StdRng) {
         6 => {
             let order = ReplicaOrder::MoveTo(world.hosts[[DB, PAR][rng.random_range(0..2)]].id.unwrap());
             let action = Action::Capability(WorkloadAction::Order { name: api(), order }.into());
-            // It is refused while the control node has no worker, or where it makes no sense.
+            // The proposal is rejected if the control node has no worker, or if it is not valid in this state.
             let _ = tokio::time::timeout(seconds(2), world.propose(action)).await;
         }
         _ => world.fabric.heal(),
@@ -238,7 +238,7 @@ async fn trouble(world: &mut World, rng: &mut StdRng) {
 
 #[test]
 fn two_replicas_never_run_whenever_workers_come_and_go() {
-    // `.ci/run release` asks for more.
+    // `.ci/run release` runs more seeds.
     for seed in 0..std::env::var("RELOAD_SEEDS").map_or(1, |count| count.parse().unwrap()) {
         run(move || async move {
             let (mut world, mut rng) = (strict(seed).await, StdRng::seed_from_u64(seed));

@@ -1,4 +1,5 @@
-//! One-off commands. That before a rollout runs once, whatever happens to leaders and to its node.
+//! Tests one-off commands. The command before a rollout runs exactly once, whatever happens to the leaders and its
+//! node.
 
 use postroad_actors::ports::command::{CommandRequest, StartedCommand};
 use postroad_cluster::workload::change::ReplicaOrder;
@@ -8,7 +9,7 @@ use crate::workload::{cut, order};
 
 const A: usize = HOSTS[0];
 
-/// A command that exits with this status after so many seconds.
+/// A command that exits with `status` after `takes` seconds.
 fn command(takes: u64, status: i32) -> Vec<String> {
     vec!["/srv/migrate".to_owned(), takes.to_string(), status.to_string()]
 }
@@ -28,7 +29,8 @@ fn ran(version: &str, status: Option<i32>) -> (String, Option<i32>) {
     (version.to_owned(), status)
 }
 
-/// Waits for a condition. Meanwhile no two runs overlap, and no new revision starts before its command has succeeded.
+/// Waits for a condition. Meanwhile, asserts that no runs overlap and that no revision starts before its command
+/// succeeds.
 async fn expect(world: &World, what: &str, limit: u64, is: impl Fn() -> bool) {
     let began = Instant::now();
     while !is() {
@@ -64,7 +66,7 @@ fn it_runs_once_through_changes_of_the_leader_and_not_for_a_restart_or_a_rollbac
             let mut world = running(460, policy, Level::NEWEST).await;
             let before = replicas(&world);
             deploy(&world, &second(), command(20, 0)).await;
-            // Before the run is in the log, just after that, and just before its end.
+            // Kill the leader before the run is in the log, just after that, and just before the run finishes.
             for (count, wait) in [(0, 0), (1, 0), (1, 8)] {
                 begins(&world, count).await;
                 sleep(seconds(wait)).await;
@@ -156,7 +158,7 @@ fn the_lease_is_kept_for_it_when_the_replica_crashes_and_a_move_breaks_it_off() 
         let other = HOSTS.into_iter().find(|index| host(*index) != replicas(&world)[0].host).unwrap();
         order(&world, ReplicaOrder::MoveTo(world.hosts[other].id.unwrap())).await;
         ends_as(&world, RolloutState::RolledBack).await;
-        // The command has answered its stop signal with status 0.
+        // The command exited with status 0 in response to its stop signal.
         assert_failed(&world, "was stopped with the replica");
         assert_eq!(versions(&world), ["v2"]);
     });

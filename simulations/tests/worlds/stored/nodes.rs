@@ -1,4 +1,4 @@
-//! Nodes of this release start from the data directories of earlier ones.
+//! Tests that nodes of this release start from the data directories of earlier releases.
 
 use std::{net::SocketAddr, sync::Arc, time::Duration};
 
@@ -127,7 +127,7 @@ impl Fleet {
                 }
             };
             send(&mut *near.write, 1, 0, 100).await.unwrap();
-            // Probes of the health server `shop` reach the same port, and send nothing.
+            // Probes of the health server `shop` connect to the same port, but send nothing.
             let mut far = loop {
                 let mut far = target.accept().await.unwrap();
                 if receive(&mut *far.read, 1, 0, 100).await.is_ok() {
@@ -209,7 +209,7 @@ fn a_fleet_goes_on_after_its_certificates_and_leases_have_ended() {
     for_each_release(|release| async move {
         let mut fleet = Fleet::stored_for(release, Duration::from_hours(365 * 24));
         fleet.start([0, 1, WEB, DB]).await;
-        // Well before a leader's second regular renewal of the leases: its first may come before it has a majority.
+        // This is well before the leader's second regular lease renewal. The first may happen before it has a quorum.
         sleep(POLICY_LEASE_RENEW_INTERVAL / 2).await;
         fleet.prove_link(SQL).await;
     });
@@ -230,7 +230,7 @@ fn a_control_node_starts_from_the_snapshot_of_its_state() {
 fn the_authority_and_the_tokens_admit_new_nodes() {
     for_each_release(|release| async move {
         let (mut fleet, facts) = (Fleet::new(release, seconds(60)), release.facts());
-        // New nodes take the addresses of the control nodes' plans as their seeds.
+        // New nodes use the addresses in the control nodes' plans as their seed addresses.
         for (name, role) in &HOSTS[..2] {
             let index = fleet.add(name, *role);
             fleet.load("nodes", index);
@@ -253,7 +253,7 @@ fn the_authority_and_the_tokens_admit_new_nodes() {
     });
 }
 
-/// A node only logs that it cannot read some of these rows, and goes on without them.
+/// If a node cannot read some of these rows, it only logs that and continues without them.
 #[test]
 fn every_row_of_the_databases_is_read() {
     for_each_release(|release| async move {
@@ -276,7 +276,7 @@ fn every_row_of_the_databases_is_read() {
                     "setbacks" => assert!(!serde_json::from_slice::<Vec<StoredSetbacks>>(&bytes).unwrap().is_empty()),
                     "spares" => drop(codec::decode::<SpareVotes>(&bytes).unwrap()),
                     "health" => assert_eq!(codec::decode::<HealthView>(&bytes).unwrap().targets.len(), 1),
-                    // The tests above prove these: no link and no workload runs without them.
+                    // The tests above cover these rows, because no link or workload runs without them.
                     "accepted" | "asked" | "signed" => {}
                     other => panic!("{release:?}: no test reads the row {other} of {name}"),
                 }

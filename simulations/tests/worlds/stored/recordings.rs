@@ -1,4 +1,4 @@
-//! The recordings of earlier releases load and play.
+//! Tests that recordings from earlier releases can be loaded and replayed.
 
 use std::collections::BTreeSet;
 
@@ -7,7 +7,7 @@ use postroad_simulations::recording::{play, read};
 
 use super::{RELEASES, Release};
 
-/// The behaviors that have actors, by the first format that had them.
+/// The behaviors that have actors, grouped by the format that introduced them.
 const BEHAVIORS: [&str; 5] = [
     "control, database, leader, link, node, peer, prober, relay, session, supervision",
     "agent, judge, lease-claimant, lease-voter, media balancer, notifier, placement, planner, witness",
@@ -16,8 +16,8 @@ const BEHAVIORS: [&str; 5] = [
     "archivist, backup-scheduler",
 ];
 
-/// Behaviors whose replay differs from a release's recording, and why. Every other one has the recorded effects, which also
-/// proves that its bytes mean what they meant.
+/// Behaviors whose replay differs from a release's recording, with the reason. All others must produce the recorded
+/// effects, which also proves that the meaning of their encoding has not changed.
 const CHANGED: &[(&str, &str, &str)] = &[
     ("28d9111", "placement", "a drain ends when no connection is open, and not by a timer alone"),
     ("ce361c7", "placement", "the checker checks a replica, and its placement no longer does"),

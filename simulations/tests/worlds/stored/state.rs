@@ -1,4 +1,4 @@
-//! The agreed state that the commands of `make.py` have left.
+//! Checks the committed cluster state that the commands in `make.py` produced.
 
 use std::collections::BTreeMap;
 
