@@ -1,9 +1,13 @@
-//! Measures the console's cost, in two steps. `actors`: a message with and without counters, and a real node with 10,000
-//! additional actors that browsers view. `workloads`: the pages of a cluster with 200 workloads.
+//! Measures the overhead of the console in two steps. `actors` measures one message with and without counters, and a
+//! real node with 10,000 additional actors that browsers are viewing. `workloads` measures the pages of a cluster with
+//! 200 workloads.
 //!
-//! `cargo bench --bench console` takes some six minutes on an idle machine, and `-- workloads` one. Goals: counters cost
-//! less than 100 ns a message; each page is answered within 100 ms; and the large node handles at most one per cent
-//! fewer messages while three browsers watch.
+//! `cargo bench --bench console` takes about six minutes on an idle machine, and `-- workloads` takes one. The goals
+//! are:
+//!
+//! - Counters cost less than 100 ns per message.
+//! - Each page is served within 100 ms.
+//! - The large node's message throughput drops by at most one percent while three browsers are watching.
 
 mod node;
 mod sum;
@@ -27,16 +31,16 @@ use serde_json::{Value, json};
 use node::{Browsers, Node};
 use sum::{Add, Sum, children, handles};
 
-/// Actors of the large node, beside its own.
+/// The number of actors that are added to the large node.
 const ACTORS: usize = 10_000;
 
-/// Messages of one measurement with counters, and without.
+/// The number of messages in one measurement, with or without counters.
 const MESSAGES: u64 = 200_000;
 
-/// Measurements with and without, one after the other.
+/// The number of alternating measurements with and without counters.
 const ROUNDS: usize = 9;
 
-/// Actors that get the messages, few enough for the caches of one core, and how many messages wait for each.
+/// The number of receiving actors, which is small enough to fit one core's caches, and the queue depth for each.
 const FEW: usize = 4;
 const WAITING: u64 = 256;
 
@@ -47,14 +51,14 @@ const LARGE: u64 = 100;
 const PAGES: usize = 8;
 const PAGE_EVERY: Duration = Duration::from_secs(1);
 
-/// Periods in which three browsers watch, each between two without any, and their length.
+/// The number and length of the periods in which three browsers watch. Each lies between two periods without browsers.
 const WATCHES: usize = 12;
 const WATCH: Duration = Duration::from_secs(4);
 
-/// Addresses of the requested pages. The last is one actor's.
+/// The paths of the requested pages. The last is the page of a single actor.
 const ADDRESSES: [&str; 5] = ["/", "/actors?sort=rate", "/actors?sort=wait&window=59", "/tree", "/actor/load/sum-77"];
 
-/// What the browsers have open.
+/// The pages that the browsers have open.
 const WATCHED: [&str; 3] = ["/", "/actors?sort=busy", "/actor/load/sum-77"];
 
 const NANOSECONDS_MAX: f64 = 100.0;
@@ -72,7 +76,7 @@ fn processor_time() -> Duration {
     Duration::new(time.tv_sec.cast_unsigned(), time.tv_nsec as u32)
 }
 
-/// A few actors with a state of that size, and how many messages they have handled.
+/// Starts a few actors with a state of `size` entries. Also returns their counter of handled messages.
 async fn few(instruments: bool, size: u64) -> (ActorTree, Vec<Handle<Sum>>, Arc<AtomicU64>) {
     let clock = Arc::new(BootClock::start().expect("the system has a timer"));
     let context = RuntimeContext::new(clock, Arc::new(SystemEntropy), "bench");
@@ -87,7 +91,7 @@ async fn few(instruments: bool, size: u64) -> (ActorTree, Vec<Handle<Sum>>, Arc<
     (root, handles, handled)
 }
 
-/// Sends so many messages and lets them be handled, on this thread alone; the nanoseconds for each.
+/// Sends and handles the messages on this thread only, and returns the nanoseconds per message.
 async fn handle(handles: &[Handle<Sum>], handled: &AtomicU64) -> f64 {
     let (began, done) = (processor_time(), handled.load(Ordering::Relaxed));
     let (mut sent, each) = (0, FEW as u64 * WAITING);
@@ -105,12 +109,12 @@ async fn handle(handles: &[Handle<Sum>], handled: &AtomicU64) -> f64 {
     processor_time().saturating_sub(began).as_nanos() as f64 / sent as f64
 }
 
-/// Nanoseconds of a message with counters and without, for a state of that size.
+/// The nanoseconds per message with and without counters, for a state of `size` entries.
 async fn a_message(size: u64) -> (f64, f64) {
     let (_dear_root, dear_handles, dear_handled) = few(true, size).await;
     let (_cheap_root, cheap_handles, cheap_handled) = few(false, size).await;
     let (mut dear, mut cheap) = (Vec::new(), Vec::new());
-    // The first round of each fills the buffers, and does not count.
+    // The first round of each is a warm-up that fills the buffers, and is discarded.
     for _ in 0..=ROUNDS {
         cheap.push(handle(&cheap_handles, &cheap_handled).await);
         dear.push(handle(&dear_handles, &dear_handled).await);
@@ -118,8 +122,8 @@ async fn a_message(size: u64) -> (f64, f64) {
     (median(dear.split_off(1)), median(cheap.split_off(1)))
 }
 
-/// Sends to all of these without end, as fast as they handle it with some waiting for each: one of as many senders as
-/// the node has threads.
+/// Sends messages to these actors indefinitely, as fast as they handle them, and keeps a few queued for each. There is
+/// one such sender per node thread.
 async fn load(handles: Vec<Handle<Sum>>, handled: Arc<AtomicU64>) {
     let (before, mut sent) = (handled.load(Ordering::Relaxed), 0);
     let waiting = 8 * handles.len() as u64;
@@ -129,7 +133,7 @@ async fn load(handles: Vec<Handle<Sum>>, handled: Arc<AtomicU64>) {
                 tokio::task::yield_now().await;
             }
             for handle in part {
-                // There is room, so that an error means that the node is stopped.
+                // The mailbox has space, so an error means that the node has stopped.
                 if handle.send(Add(number)).is_err() {
                     return;
                 }
@@ -139,14 +143,14 @@ async fn load(handles: Vec<Handle<Sum>>, handled: Arc<AtomicU64>) {
     }
 }
 
-/// Messages a second that are handled in such a period.
+/// The messages handled per second during one watch period.
 fn throughput(handled: &AtomicU64) -> f64 {
     let (began, before) = (Instant::now(), handled.load(Ordering::Relaxed));
     std::thread::sleep(WATCH);
     (handled.load(Ordering::Relaxed) - before) as f64 / began.elapsed().as_secs_f64()
 }
 
-/// The slowest answer for each page. `time` requests one, and returns how long that took.
+/// The slowest response time for each page. `time` requests a page and returns how long that took.
 fn pages(name: &str, addresses: &[&'static str], time: impl Fn(&str) -> Duration) -> Vec<(&'static str, Duration)> {
     let mut slowest = Vec::new();
     for &address in addresses {
@@ -163,15 +167,15 @@ fn pages(name: &str, addresses: &[&'static str], time: impl Fn(&str) -> Duration
     slowest
 }
 
-/// The share of its messages that a loaded node does not handle while three browsers watch, and the difference between
-/// two periods without any.
+/// Returns the fraction of throughput that a loaded node loses while three browsers watch, and the noise between two
+/// periods without browsers.
 fn watched(node: &Node, handled: &AtomicU64) -> (f64, f64) {
     let mut alone = vec![throughput(handled)];
     let mut watched = Vec::new();
     let mut seen = 0;
     for _ in 0..WATCHES {
         let browsers = Browsers::open(node, &WATCHED);
-        // Until each has its first page.
+        // Wait until each browser has its first page.
         std::thread::sleep(PAGE_EVERY);
         watched.push(throughput(handled));
         seen += browsers.close();
@@ -188,7 +192,7 @@ fn watched(node: &Node, handled: &AtomicU64) -> (f64, f64) {
     (median(loss), median(noise))
 }
 
-/// The large node: its pages while it is idle and while it is loaded, and the cost of watching.
+/// Measures the large node's page times when idle and under load, and the overhead of watching.
 fn large_node() -> (Duration, Duration, f64, f64) {
     let node = Node::start();
     let handled = Arc::new(AtomicU64::new(0));
@@ -198,7 +202,7 @@ fn large_node() -> (Duration, Duration, f64, f64) {
     for part in handles.chunks(handles.len().div_ceil(node::WORKERS)) {
         node.runtime.spawn(load(part.to_vec(), Arc::clone(&handled)));
     }
-    // Until journals are full, so that every span sees the same.
+    // Wait until the journals are full, so that all periods are comparable.
     while handled.load(Ordering::Relaxed) < (ACTORS * 400) as u64 {
         std::thread::sleep(PAGE_EVERY);
     }
@@ -208,7 +212,7 @@ fn large_node() -> (Duration, Duration, f64, f64) {
     (idle, loaded, loss, noise)
 }
 
-/// The figures of the step `actors`, with whether they meet their goals in `good`.
+/// The results of the `actors` step. The field `good` shows whether they meet their goals.
 fn actors() -> Value {
     let one_thread = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let one_thread = one_thread.expect("the system gives a thread");

@@ -1,4 +1,4 @@
-//! A real node in this process, the only one of its cluster, with its console on a socket, and browsers that watch it.
+//! A real single-node cluster in this process, with its console on a socket, and browsers that watch it.
 
 use std::{
     collections::BTreeMap,
@@ -37,10 +37,10 @@ use tokio::runtime::Runtime;
 
 use super::sum::{Sum, handles};
 
-/// Threads of the node, as on a small machine.
+/// The node's thread count, as on a small machine.
 pub(crate) const WORKERS: usize = 2;
 
-/// The longest that a loaded node may take for a page before the bench gives up.
+/// The longest that a loaded node may take to serve a page before the benchmark aborts.
 const PATIENCE: Duration = Duration::from_mins(1);
 
 /// A node with its console.
@@ -52,7 +52,7 @@ pub(crate) struct Node {
     _directory: tempfile::TempDir,
 }
 
-/// Creates a cluster of one node in this directory, with the program, and returns its configuration.
+/// Creates a single-node cluster in this directory by running the binary, and returns its configuration.
 fn created(directory: &Path) -> Config {
     let path = |name: &str| directory.join(name).display().to_string();
     std::fs::write(path("passphrase"), "four random words\n").expect("the directory can be written");
@@ -93,7 +93,7 @@ impl Node {
         Self { runtime, actors: node, serving, listening, _directory: directory }
     }
 
-    /// Adds a tree of actors beside its own, which its console shows.
+    /// Adds a tree of actors alongside the node's own. The console shows both.
     pub(crate) fn add(&self, children: Vec<ChildSpec>, count: usize) -> Vec<Handle<Sum>> {
         let context = self.actors.context();
         let context = RuntimeContext {
@@ -103,7 +103,7 @@ impl Node {
             node: "large".into(),
         };
         let started = ActorTree::start(context, "load", move |_| children, |reason| panic!("{reason}"));
-        // It keeps running without its handle.
+        // The tree keeps running without its handle.
         self.runtime.block_on(started).expect("the tree starts");
         handles(self.actors.registry(), count)
     }
@@ -117,7 +117,7 @@ impl Node {
         stream
     }
 
-    /// How long a page takes, over the socket to its last byte.
+    /// The time to fetch a page over the socket, up to its last byte.
     pub(crate) fn page(&self, address: &str) -> Duration {
         let began = Instant::now();
         let mut page = String::new();
@@ -137,7 +137,7 @@ impl Node {
     }
 }
 
-/// Browsers that have pages open. Rendering them costs the node nothing, so they only read.
+/// Simulated browsers with open pages. They only read, because rendering does not cost the node anything.
 pub(crate) struct Browsers {
     over: Arc<AtomicBool>,
     threads: Vec<JoinHandle<u64>>,
@@ -154,7 +154,7 @@ impl Browsers {
                 while !over.load(Ordering::Relaxed) {
                     match stream.read(&mut buffer) {
                         Ok(0) | Err(_) => break,
-                        // Each answer, whether a page or "unchanged", begins like this.
+                        // Each event starts with this prefix, whether it is a page or "unchanged".
                         Ok(count) => answers += buffer[..count].windows(7).filter(|part| part == b"event: ").count(),
                     }
                 }
@@ -165,10 +165,10 @@ impl Browsers {
         Self { over, threads }
     }
 
-    /// Closes them and returns how many answers all of them got.
+    /// Closes the browsers, and returns the total number of events that they received.
     pub(crate) fn close(self) -> u64 {
         self.over.store(true, Ordering::Relaxed);
-        // Each stops after its next answer.
+        // Each browser stops after its next event.
         self.threads.into_iter().map(|thread| thread.join().unwrap_or_default()).sum()
     }
 }

@@ -1,4 +1,4 @@
-//! The actor of this bench: it adds numbers up, with one effect a message, and may have a state of some size.
+//! The benchmark's actor. It sums numbers, produces one effect per message, and can carry a state of configurable size.
 
 use std::{
     collections::BTreeMap,
@@ -23,7 +23,7 @@ use serde::{Deserialize, Serialize};
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Sum {
     total: u64,
-    /// The rest of the state; copying it is the cost of counters for an actor with a large state.
+    /// The rest of the state. Copying it is what counters cost for an actor with a large state.
     held: BTreeMap<u64, u64>,
 }
 
@@ -61,7 +61,7 @@ impl EffectHandler<Sum> for Count {
     }
 }
 
-/// So many of them, each with a state of `size` entries, which count in `handled`.
+/// Specifies `count` actors, each with a state of `size` entries. They count their messages in `handled`.
 pub(crate) fn children(count: usize, size: u64, handled: &Arc<AtomicU64>) -> Vec<ChildSpec> {
     let child = |at: usize| {
         let handled = Arc::clone(handled);
@@ -74,7 +74,7 @@ pub(crate) fn children(count: usize, size: u64, handled: &Arc<AtomicU64>) -> Vec
     (0..count).map(child).collect()
 }
 
-/// The handles of so many of them.
+/// The handles of the first `count` actors.
 pub(crate) fn handles(directory: &ActorRegistry, count: usize) -> Vec<Handle<Sum>> {
     let find = |at: usize| directory.find::<Sum, ()>(&format!("load/sum-{at}"));
     (0..count).map(|at| find(at).expect("it is there")).collect()

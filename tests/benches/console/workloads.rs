@@ -1,4 +1,4 @@
-//! The pages of a cluster of real nodes that runs many workloads.
+//! Measures the console pages of a cluster of real nodes that runs many workloads.
 
 use std::time::{Duration, Instant};
 
@@ -10,12 +10,12 @@ use super::pages;
 
 const WORKLOADS: usize = 200;
 
-/// The first is the control node, whose console is asked. The others run the workloads.
+/// The first is the control node, whose console is measured. The others run the workloads.
 const NODES: [&str; 5] = ["ams-1", "web-1", "web-2", "web-3", "web-4"];
 
 const ADDRESSES: [&str; 3] = ["/", "/workloads", "/workloads/app-77"];
 
-/// The slowest answer for each page.
+/// The slowest response time for each page.
 pub(crate) fn measure() -> Vec<(&'static str, Duration)> {
     let console = free_address().to_string();
     let cluster = cluster(&console);

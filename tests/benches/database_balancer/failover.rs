@@ -1,4 +1,4 @@
-//! Measures how soon the write port routes to the new primary: after a change that the nodes report, and after a loss.
+//! Measures how quickly the write port switches to a new primary, after an announced switchover and after a failure.
 
 use std::{
     thread,
@@ -17,18 +17,18 @@ const PERIOD_MS: u64 = 200;
 /// Period × `unhealthy_after` + timeout, as `tools::monitor` sets them.
 const BOUND_MS: f64 = 200.0 * 3.0 + 500.0;
 
-/// How long an application waits for an answer before it tries again: much longer than one takes, and much shorter than
-/// the period, since an attempt from before the change waits in vain.
+/// How long an application waits for a response before it retries. This is much longer than a normal response, and much
+/// shorter than the probe period, because an attempt from before the change never gets a response.
 const ATTEMPT: Duration = Duration::from_millis(3);
 
 /// How a primary is replaced.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Change {
-    /// The old one reports that it is no longer primary, the new one that it is.
+    /// The old primary reports that it has stepped down, and the new primary reports its role.
     Announced,
-    /// The old one stops answering, and the new one has a higher epoch, which is enough.
+    /// The old primary stops responding. The new primary has a higher epoch, which is sufficient.
     Lost,
-    /// The old one stops answering, and the new one has the same epoch: the old one must be excluded first.
+    /// The old primary stops responding. The new primary has the same epoch, so the old one must be excluded first.
     LostSilently,
 }
 
@@ -58,7 +58,7 @@ pub(crate) fn measure(count: u32, report: &mut Report) -> Result<(), String> {
     for change in Change::ALL {
         let mut took = Vec::new();
         for round in 0..count {
-            // Anywhere within a period.
+            // Spread the changes over the probe period.
             thread::sleep(Duration::from_millis(PERIOD_MS + u64::from(round * 37) % PERIOD_MS));
             let new = 1 - old;
             epoch += u64::from(change != Change::LostSilently);
@@ -90,7 +90,7 @@ pub(crate) fn measure(count: u32, report: &mut Report) -> Result<(), String> {
 /// Waits until new connections reach that node.
 fn wait(to: std::net::SocketAddr, node: &str) -> Result<(), String> {
     let until = Instant::now() + Duration::from_secs(20);
-    // Refused meanwhile, or routed to a silent one: it tries again, as an application would.
+    // Retry as an application would, if the connection is refused or routed to an unresponsive node.
     while load::who(to, ATTEMPT).ok().as_deref() != Some(node) {
         if Instant::now() > until {
             return Err(format!("{node} is not reached"));

@@ -1,4 +1,4 @@
-//! The load of clients: connections one after the other, a transfer, transactions of pgbench, and idle connections.
+//! Client loads: sequential connections, a bulk transfer, pgbench transactions, and idle connections.
 
 use std::{
     io::{self, Read, Write},
@@ -18,8 +18,8 @@ fn connect(to: SocketAddr) -> io::Result<TcpStream> {
     Ok(stream)
 }
 
-/// This many connections of each of this many parallel clients, each with one byte in both directions and a clean end
-/// on both sides.
+/// Runs `clients` clients in parallel, each of which opens `count` connections. A connection carries one byte in each
+/// direction and is closed cleanly on both sides.
 pub(crate) fn connections(to: SocketAddr, clients: u32, count: u32) -> io::Result<()> {
     thread::scope(|scope| {
         let clients: Vec<_> = (0..clients).map(|_| scope.spawn(move || client(to, count))).collect();
@@ -59,7 +59,7 @@ pub(crate) fn bulk(to: SocketAddr, bytes: u64) -> io::Result<Duration> {
     Ok(began.elapsed())
 }
 
-/// Opens idle connections; they are open once each has returned a byte.
+/// Opens idle connections. Each counts as open once it has echoed a byte.
 pub(crate) fn idle(to: SocketAddr, count: usize) -> io::Result<Vec<TcpStream>> {
     let mut open = Vec::with_capacity(count);
     for _ in 0..count {
@@ -71,8 +71,8 @@ pub(crate) fn idle(to: SocketAddr, count: usize) -> io::Result<Vec<TcpStream>> {
     Ok(open)
 }
 
-/// Which node serves a new connection, if it answers within `wait`. While writes are refused, the balancer waits for a
-/// whole startup message of PostgreSQL, which this is not.
+/// Returns the node that serves a new connection, if it responds within `wait`. While writes are rejected, the balancer
+/// waits for a complete PostgreSQL startup message, which this client never sends.
 pub(crate) fn who(to: SocketAddr, wait: Duration) -> io::Result<String> {
     let mut stream = connect(to)?;
     stream.set_read_timeout(Some(wait))?;
@@ -100,7 +100,7 @@ pub(crate) fn fill(program: &Path, port: u16) -> Result<(), String> {
     pgbench(program, port, &["--initialize".to_owned(), "--quiet".to_owned()]).map(drop)
 }
 
-/// Transactions that select one row by its key, prepared, over 16 clients; returns how many there were.
+/// Runs prepared single-row selects with 16 clients, and returns the number of transactions.
 pub(crate) fn transactions(program: &Path, port: u16, duration: Duration) -> Result<f64, String> {
     let words = ["--select-only", "--protocol=prepared", "--client=16", "--jobs=2", "--no-vacuum"];
     let mut arguments = words.map(str::to_owned).to_vec();

@@ -1,9 +1,9 @@
-//! Compares the database balancer with HAProxy (TCP mode) and nginx (stream), interleaved in one run on one machine
-//! with equal numbers of threads, and measures how soon its write port follows a change of the primary.
+//! Compares the database balancer with HAProxy (TCP mode) and nginx (stream). The tools are interleaved in one run on
+//! one machine, with the same number of threads. Also measures how quickly the write port follows a change of primary.
 //!
-//! `cargo bench --bench database_balancer` measures everything; arguments choose among `connections`, `transactions`,
-//! `bulk`, `idle`, `failover` and `retries`, and `quick` makes each step short. Results are the CPU time of each tool's
-//! processes, medians over the rounds, and their ratios to the better of the two others in the same run.
+//! `cargo bench --bench database_balancer` measures everything. Arguments select among `connections`, `transactions`,
+//! `bulk`, `idle`, `failover` and `retries`, and `quick` shortens each step. The results are the median CPU time of
+//! each tool's processes over all rounds, and its ratio to the better of the other two tools in the same run.
 
 mod failover;
 mod load;
@@ -18,9 +18,9 @@ use postroad_test_support::bench::{arguments, report::Report};
 
 use steps::Size;
 
-/// Everything that can be measured.
+/// All steps of the benchmark.
 const STEPS: [&str; 6] = ["connections", "transactions", "bulk", "idle", "failover", "retries"];
-/// The steps for the balancer alone.
+/// The steps that measure only the balancer.
 const OWN_STEPS: [&str; 2] = ["failover", "retries"];
 
 fn main() -> ExitCode {

@@ -1,5 +1,5 @@
-//! A node of a database cluster for the bench: as much of PostgreSQL's protocol as a probe needs, and for all other
-//! clients an application that echoes, sends many bytes or returns the node's id.
+//! A fake database node for the benchmark. It implements enough of the PostgreSQL protocol for a probe. For all other
+//! clients it echoes, sends bulk data or returns the node's id.
 
 use std::{
     io::{self, Read, Write},
@@ -12,7 +12,7 @@ use std::{
     time::Duration,
 };
 
-/// What the node reports of itself.
+/// What the node reports about itself.
 #[derive(Clone, Debug)]
 pub(crate) struct Says {
     pub(crate) id: String,
@@ -20,11 +20,11 @@ pub(crate) struct Says {
     pub(crate) primary: bool,
     /// The ids of the nodes that stream from it.
     pub(crate) replicas: String,
-    /// It accepts connections and answers nothing.
+    /// If set, the node accepts connections but never responds.
     pub(crate) silent: bool,
 }
 
-/// A node, which runs as long as the bench.
+/// A fake node, which runs until the benchmark exits.
 #[derive(Clone, Debug)]
 pub(crate) struct Node {
     pub(crate) address: SocketAddr,
@@ -32,10 +32,10 @@ pub(crate) struct Node {
     closed: Arc<AtomicBool>,
 }
 
-/// The probe that these nodes answer, for the configuration.
+/// The configuration of the custom probe that these nodes respond to.
 pub(crate) const CUSTOM: &str = "[custom]\nprotocol = \"postgres\"\nquery = \"SELECT who\"\nreplicas = \"replicas\"\n";
 
-/// The stack of a connection's thread: its buffer is on the heap.
+/// The stack size of a connection's thread. It can be small because the buffer is on the heap.
 const STACK_BYTES: usize = 64 << 10;
 
 impl Node {
@@ -52,7 +52,7 @@ impl Node {
                     return;
                 }
                 let says = Arc::clone(&says);
-                // An error is the other side's end.
+                // An error means that the peer closed the connection.
                 let serve = move || drop(serve(&stream, &says));
                 thread::Builder::new().stack_size(STACK_BYTES).spawn(serve).expect("a thread");
             }
@@ -60,7 +60,7 @@ impl Node {
         Ok(node)
     }
 
-    /// Stops listening; connections that are open, such as a probe's, stay.
+    /// Stops listening. Open connections, such as a probe's, stay open.
     pub(crate) fn close_door(&self) {
         self.closed.store(true, Ordering::Relaxed);
         while TcpStream::connect(self.address).is_ok() {
@@ -87,7 +87,7 @@ fn serve(mut stream: &TcpStream, says: &Mutex<Says>) -> io::Result<()> {
         thread::sleep(Duration::from_millis(5));
     }
     match first[0] {
-        // The length of a startup message begins with zero.
+        // The first byte of a startup message's length is zero.
         0 => probe(stream, says),
         b'b' => bulk(stream),
         b'w' => stream.write_all(format!("{}\n", now().id).as_bytes()),
@@ -144,7 +144,7 @@ fn probe(mut stream: &TcpStream, says: &Mutex<Says>) -> io::Result<()> {
     }
 }
 
-/// One row: identity, epoch and role, then the words that end an answer.
+/// One row with the identity, epoch and role, followed by the messages that complete a response.
 fn answer(says: &Says) -> Vec<u8> {
     let epoch = says.epoch.to_string();
     let role = if says.primary { "PRIMARY" } else { "SECONDARY" };

@@ -1,4 +1,4 @@
-//! Measures how long a client waits if its first node fails: one that refuses, and one that drops the connection
+//! Measures how long a client waits if the first node fails, either by refusing the connection or by dropping the
 //! attempt.
 
 use std::{
@@ -16,16 +16,16 @@ use socket2::{Domain, Socket, Type};
 
 use crate::{load, node::Node, tools};
 
-/// The time that the next node may add.
+/// The latency that retrying on the next node may add.
 const MAX_MS: f64 = 50.0;
 
-/// Measures this many connections with a node that refuses, and a tenth of that with one that drops attempts.
+/// Measures `count` connections with a node that refuses, and a tenth as many with a node that drops attempts.
 pub(crate) fn measure(count: u32, report: &mut Report) -> Result<(), String> {
     let said = |error: std::io::Error| error.to_string();
     let nodes = [("n1", true), ("n2", false), ("n3", false)].map(|(id, primary)| Node::start(id, primary));
     let nodes = nodes.into_iter().collect::<Result<Vec<_>, _>>().map_err(said)?;
     nodes[0].set(|says| "n2,n3".clone_into(&mut says.replicas));
-    // After the first probes no other one shows that a node refuses connections.
+    // The period is so long that no probe after the first reveals that a node refuses connections.
     let balancer = tools::balance(&nodes.iter().collect::<Vec<_>>(), 60_000);
     let until = Instant::now() + Duration::from_secs(20);
     while balancer.readers() != ["n2", "n3"] {
@@ -35,7 +35,7 @@ pub(crate) fn measure(count: u32, report: &mut Report) -> Result<(), String> {
         std::thread::sleep(Duration::from_millis(20));
     }
     let to = SocketAddr::from(([127, 0, 0, 1], balancer.ro));
-    // With equal load nodes take turns, so every second connection tries n2 first.
+    // Nodes with equal load take turns, so every second connection tries n2 first.
     let times = |count: u32| -> Result<Vec<f64>, String> {
         (0..2 * count)
             .map(|_| {
@@ -45,10 +45,10 @@ pub(crate) fn measure(count: u32, report: &mut Report) -> Result<(), String> {
             })
             .collect()
     };
-    // It still counts as healthy; new connections are refused.
+    // The node still counts as healthy, but refuses new connections.
     nodes[1].close_door();
     let refused = times(count)?;
-    // Nothing accepts connections, and the queue is full: the next attempt is dropped.
+    // Nothing accepts connections and the backlog is full, so the next attempt is dropped.
     let door = Socket::new(Domain::IPV4, Type::STREAM, None).map_err(said)?;
     door.set_reuse_address(true).map_err(said)?;
     door.bind(&nodes[1].address.into()).map_err(said)?;

@@ -1,4 +1,4 @@
-//! The steps: every tool in turn, round by round, so that whatever else the machine does meets all of them.
+//! Runs the steps. The tools take turns in each round, so that background load affects all of them equally.
 
 use std::{collections::BTreeMap, io, path::PathBuf, time::Duration};
 
@@ -29,7 +29,7 @@ pub(crate) struct Size {
     transactions: Duration,
     bytes: u64,
     idle: usize,
-    /// Changes of the primary of each kind.
+    /// The number of primary changes of each kind.
     pub(crate) failovers: u32,
 }
 
@@ -52,7 +52,7 @@ impl Size {
     };
 }
 
-/// What is measured of each tool, in this order: the step, the number and its unit.
+/// The metrics of each tool, in order. Each has a step, a name and a unit.
 const FIGURES: [(&str, &str, &str); 6] = [
     ("connections", "new connection", " µs"),
     ("connections", "new connection, 16 clients", " µs"),
@@ -62,17 +62,17 @@ const FIGURES: [(&str, &str, &str); 6] = [
     ("idle", "idle connection", " bytes"),
 ];
 
-/// Numbers by tool and by the index in [`FIGURES`].
+/// Measurements by tool and by index into [`FIGURES`].
 type Found = BTreeMap<(&'static str, usize), Vec<f64>>;
 
-/// The number of idle connections that the descriptors of the bench and of every tool allow: each takes two, and the
-/// balancer keeps a tenth for its probes and pipes.
+/// The number of idle connections that the file descriptor limit allows the benchmark and every tool. Each connection
+/// takes two descriptors, and the balancer reserves a tenth for its probes and pipes.
 fn idle_connections(wanted: usize) -> usize {
     let descriptors = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
     wanted.min((descriptors.saturating_sub(descriptors / 10) / 2) as usize)
 }
 
-/// Measures the chosen steps of every tool, and compares.
+/// Measures the selected steps for every tool, and compares the results.
 pub(crate) fn compare(chosen: &[&str], size: Size, report: &mut Report) -> Result<(), String> {
     let directory = tempfile::tempdir().map_err(|error| format!("no directory: {error}"))?;
     let node = Node::start("n1", true).map_err(|error| format!("no node: {error}"))?;
@@ -115,7 +115,7 @@ fn round_of(tool: &Tool, chosen: &[&str], size: Size, pgbench: Option<&PathBuf>)
     let mut stats = Vec::new();
     if chosen.contains(&"connections") {
         load::connections(tool.plain, 1, size.connections / 10).map_err(said)?;
-        // One after the other, and as many in parallel as in pgbench.
+        // Measure sequentially, and then with as many parallel clients as pgbench uses.
         for (place, clients) in [(0, 1), (1, 16)] {
             let each = size.connections / clients;
             let (cpu, ()) = costing(tool.pids[0], || load::connections(tool.plain, clients, each).map_err(said))?;
@@ -134,14 +134,14 @@ fn round_of(tool: &Tool, chosen: &[&str], size: Size, pgbench: Option<&PathBuf>)
     Ok(stats)
 }
 
-/// CPU seconds of the process and its children while `work` ran, and its result.
+/// Runs `work`, and returns the CPU seconds that the process and its children used in that time, and the result.
 fn costing<T>(pid: u32, work: impl FnOnce() -> Result<T, String>) -> Result<(f64, T), String> {
     let before = cost::exact_cpu_seconds(&[pid]);
     let value = work()?;
     Ok((cost::exact_cpu_seconds(&[pid]) - before, value))
 }
 
-/// Bytes of resident memory for each of this many idle connections.
+/// The resident memory per idle connection, in bytes.
 fn idle_memory(tool: &Tool, count: usize) -> io::Result<f64> {
     let before = cost::resident_bytes(&[tool.pids[0]]);
     let open = load::idle(tool.plain, count)?;

@@ -1,5 +1,5 @@
-//! The tools that are compared: HAProxy, nginx and the balancer, each with a port to the bench's node and one to a real
-//! PostgreSQL, and with equal numbers of threads.
+//! Starts the tools under comparison: HAProxy, nginx and the balancer. Each has one port for the fake node and one for
+//! a real PostgreSQL, and all have the same number of threads.
 
 use std::{fs, net::SocketAddr, path::Path, process::Command, time::Duration};
 
@@ -11,7 +11,7 @@ use postroad_test_support::{
 
 use crate::node::{self, Node};
 
-/// Threads of each tool: the balancer has one a core, and two at least.
+/// The thread count for each tool. It matches the balancer, which uses one per core and at least two.
 pub(crate) fn threads() -> usize {
     std::thread::available_parallelism().map_or(2, usize::from).max(2)
 }
@@ -19,9 +19,9 @@ pub(crate) fn threads() -> usize {
 /// One tool.
 pub(crate) struct Tool {
     pub(crate) name: &'static str,
-    /// To the bench's node.
+    /// The address that forwards to the fake node.
     pub(crate) plain: SocketAddr,
-    /// To PostgreSQL.
+    /// The address that forwards to PostgreSQL.
     pub(crate) postgres: Option<SocketAddr>,
     /// The processes for the plain connections, and those for PostgreSQL.
     pub(crate) pids: [u32; 2],
@@ -41,7 +41,7 @@ fn write(path: &Path, text: &str) -> Result<(), String> {
     fs::write(path, text).map_err(|error| format!("cannot write {}: {error}", path.display()))
 }
 
-/// HAProxy in TCP mode; nothing if it is not installed.
+/// Starts HAProxy in TCP mode, or returns `None` if it is not installed.
 pub(crate) fn haproxy(
     directory: &Path,
     node: SocketAddr,
@@ -68,10 +68,10 @@ pub(crate) fn haproxy(
     started("haproxy", command.arg("-f").arg(file), directory, &ports, postgres).map(Some)
 }
 
-/// Where Debian and others keep nginx's module for streams.
+/// Where Debian and other distributions install the nginx stream module.
 const STREAM_MODULE: &str = "/usr/lib/nginx/modules/ngx_stream_module.so";
 
-/// nginx with its stream module; nothing if it is not installed.
+/// Starts nginx with its stream module, or returns `None` if it is not installed.
 pub(crate) fn nginx(
     directory: &Path,
     node: SocketAddr,
@@ -92,7 +92,8 @@ pub(crate) fn nginx(
     for (port, to) in ports.iter().zip([Some(node), postgres]) {
         if let Some(to) = to {
             text.extend(["server { listen 127.0.0.1:", &port.to_string(), "; proxy_pass ", &to.to_string()]);
-            // Otherwise it would close both sides at the first end of file, which is less work than the others do.
+            // Without half-close, nginx would close both sides at the first end of file, and do less work than the
+            // others.
             text.push_str("; proxy_timeout 1h; proxy_half_close on; }\n");
         }
     }
@@ -116,19 +117,19 @@ fn started(
     Ok(Tool { name, plain: loopback(ports[0]), postgres, pids, _lives: Lives::Process { _process: process } })
 }
 
-/// The probe settings for the bench's nodes.
+/// The probe settings for the fake nodes.
 pub(crate) fn monitor(period_ms: u64) -> String {
     format!("user = \"monitor\"\ntls = \"disabled\"\nperiod_ms = {period_ms}\ntimeout_ms = 500\nunhealthy_after = 3")
 }
 
-/// A balancer for nodes of the bench.
+/// Starts a balancer for these fake nodes.
 pub(crate) fn balance(nodes: &[&Node], period_ms: u64) -> Balancer {
     let lines: String = nodes.iter().map(|node| node.line()).collect();
     let routing = format!("max_lag_bytes = 0\nmax_lag_seconds = 0\n{}", node::CUSTOM);
     Balancer::start("engine = \"custom\"", &lines, &monitor(period_ms), &routing)
 }
 
-/// The balancer, as its operator runs it: one for the bench's node, one for PostgreSQL.
+/// Runs the balancer as an operator would, with one instance for the fake node and one for PostgreSQL.
 pub(crate) fn postroad(node: &Node, postgres: Option<SocketAddr>) -> Tool {
     let plain = balance(&[node], 1_000);
     let mut pids = [plain.pid(); 2];

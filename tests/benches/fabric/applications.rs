@@ -1,5 +1,5 @@
-//! The load under which tools are upgraded, and what it notices: open flows with small messages, a bulk transfer, a
-//! reader that has paused, and a new connection every 20 ms.
+//! The load that runs while tools are upgraded, and the disruption that it observes. It consists of open flows with
+//! small messages, a bulk transfer, a paused reader, and a new connection every 20 ms.
 
 use std::{
     io,
@@ -20,34 +20,34 @@ use tokio::{
 
 use crate::load::{self, BLOCK_BYTES, ENDLESS, MESSAGE_BYTES};
 
-/// The time between two messages of all small flows together. They take turns, so the load does not grow with their
-/// number, and some flow meets every pause at its beginning.
+/// The interval between messages across all small flows. The flows take turns, so that the load does not grow with
+/// their number and some flow sees the start of every pause.
 const MESSAGE_EVERY: Duration = Duration::from_micros(500);
 
-/// The pause after each block of the transfer. Without one, it would take the processors of all eight nodes.
+/// The pause after each block of the transfer. Without it, the transfer would starve all eight nodes of CPU.
 const BLOCK_EVERY: Duration = Duration::from_millis(1);
 
 const CONNECTION_EVERY: Duration = Duration::from_millis(20);
 
-/// What the paused reader reads at the end: 64 MiB, which is more than all buffers on its way hold.
+/// How much the paused reader reads at the end. 64 MiB exceeds all buffers on its path.
 const PAUSED_BLOCKS: u64 = 1_024;
 
-/// A flow or a new connection that gets no answer for so long counts as lost.
+/// A flow or a new connection that gets no response for this long counts as lost.
 const GIVE_UP_AFTER: Duration = Duration::from_secs(30);
 
-/// What the applications have noticed.
+/// What the applications observed.
 #[derive(Debug)]
 pub(crate) struct Noticed {
-    /// With the transfer and the paused reader.
+    /// The number of flows, including the transfer and the paused reader.
     pub(crate) flows: usize,
-    /// Flows that were reset, ended early, or had wrong bytes.
+    /// Flows that were reset, closed early, or received corrupt data.
     pub(crate) lost: usize,
     pub(crate) connections: usize,
-    /// New connections that got no answer.
+    /// New connections that got no response.
     pub(crate) refused: usize,
-    /// The longest wait of a flow for a message or a block that then came.
+    /// The longest that a flow waited for a message or block that did arrive.
     pub(crate) pause_ms: f64,
-    /// The longest wait of a new connection for its answer.
+    /// The longest that a new connection waited for its response.
     pub(crate) connection_ms: f64,
     /// Why the first flow or connection failed.
     pub(crate) first_error: Option<String>,
@@ -68,7 +68,7 @@ pub(crate) struct Applications {
 }
 
 impl Applications {
-    /// Opens so many flows, of which one is the transfer and one the paused reader.
+    /// Opens `count` flows, including the transfer and the paused reader.
     pub(crate) async fn start(to: SocketAddr, count: usize) -> io::Result<Self> {
         let (shared, mut flows) = (Arc::new(Shared::default()), JoinSet::new());
         let small = load::idle(to, count - 2).await?;
@@ -82,13 +82,13 @@ impl Applications {
         Ok(Self { connections: tokio::spawn(connect_often(to, Arc::clone(&shared))), shared, flows })
     }
 
-    /// Forgets the waits so far.
+    /// Resets the recorded wait times.
     pub(crate) fn begin(&self) {
         self.shared.pause_us.store(0, Relaxed);
         self.shared.connection_us.store(0, Relaxed);
     }
 
-    /// Has every flow prove once more that it is open, and ends the load.
+    /// Checks once more that every flow is still open, and stops the load.
     pub(crate) async fn end(self) -> io::Result<Noticed> {
         self.shared.is_over.store(true, Relaxed);
         let (connections, flows) = (self.connections.await?, self.flows.join_all().await);
@@ -105,7 +105,7 @@ impl Applications {
     }
 }
 
-/// Waits for an answer, and keeps the longest such wait.
+/// Waits for a response, and records the longest wait.
 async fn timed(longest_us: &AtomicU64, answer: impl Future<Output = io::Result<()>>) -> io::Result<()> {
     let began = Instant::now();
     timeout(GIVE_UP_AFTER, answer).await??;
@@ -158,7 +158,7 @@ async fn read_late(mut stream: TcpStream, shared: Arc<Shared>) -> io::Result<()>
     Ok(())
 }
 
-/// Each connection has its own task, so that one which waits does not keep the next from trying.
+/// Each connection has its own task, so that a stalled connection does not delay the next.
 async fn connect_often(to: SocketAddr, shared: Arc<Shared>) -> Vec<io::Result<()>> {
     let (mut all, mut ticks) = (JoinSet::new(), tokio::time::interval(CONNECTION_EVERY));
     while !shared.is_over.load(Relaxed) {

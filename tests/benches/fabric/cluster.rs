@@ -1,5 +1,6 @@
-//! A cluster of real nodes that grows while it runs, all at one priority. It needs a network namespace of its own: every
-//! node has its own loopback address there, by which the firewall counts what the node sends. Or each node has a distant host.
+//! A cluster of real nodes that grows while it runs, with all processes at the same priority. It needs its own network
+//! namespace, in which every node has a separate loopback address so that the firewall can count what the node sends.
+//! Alternatively, each node runs on its own distant host.
 
 use std::{
     net::{Ipv4Addr, SocketAddr},
@@ -22,15 +23,15 @@ const RELAY_PORT: u16 = 7_000;
 /// The port of the first link. Each link has its own.
 const LINK_PORT: u16 = 10_000;
 
-/// How long a node may take to answer after its start, and a new link to carry a connection.
+/// How long a node may take to respond after it starts, and how long a new link may take to carry a connection.
 const READY_WITHIN: Duration = Duration::from_mins(1);
 
-/// A node, by the order in which it joined.
+/// A node, identified by the order in which it joined.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Node(pub(crate) usize);
 
 impl Node {
-    /// The only control node, which has a relay too.
+    /// The only control node, which is also a relay.
     pub(crate) const LEADER: Self = Self(0);
 
     pub(crate) fn address(self) -> Ipv4Addr {
@@ -46,7 +47,7 @@ pub(crate) struct GrowingCluster {
     processes: Vec<Process>,
     fingerprint: String,
     links: AtomicU16,
-    /// The hosts of distant nodes, one for each.
+    /// The hosts of distant nodes, one per node.
     distant: Option<Networks>,
     directory: TempDir,
 }
@@ -96,7 +97,7 @@ impl GrowingCluster {
         self.processes.iter().map(Process::pid).collect()
     }
 
-    /// The node's name and log, for the message of a failure.
+    /// The node's name and log, for failure messages.
     pub(crate) fn log(&self, node: Node) -> String {
         format!("the log of {}:\n{}", node.name(), self.processes[node.0].said())
     }
@@ -110,7 +111,7 @@ impl GrowingCluster {
         Node(self.processes.len())
     }
 
-    /// Takes the process of the next node, which has joined.
+    /// Takes ownership of the process of the next node, which has already joined.
     pub(crate) fn adopt(&mut self, process: Process) -> Node {
         let node = self.next();
         self.processes.push(process);
@@ -121,7 +122,7 @@ impl GrowingCluster {
         Ok(self.adopt(self.join(self.next(), role)?))
     }
 
-    /// Has a node join with a token of its own, and starts it.
+    /// Joins a node with its own token, and starts it.
     pub(crate) fn join(&self, node: Node, role: &str) -> Result<Process, String> {
         self.configure(node, role == "relay")?;
         let mut join = self.command(node);
@@ -173,7 +174,7 @@ impl GrowingCluster {
 
 impl Drop for GrowingCluster {
     fn drop(&mut self) {
-        // Hundreds of orderly stops, one after the other, would take minutes.
+        // Hundreds of sequential graceful stops would take minutes.
         self.processes.iter_mut().for_each(Process::kill);
     }
 }
@@ -190,7 +191,7 @@ pub(crate) fn until<T>(what: &str, mut attempt: impl FnMut() -> Result<T, String
     }
 }
 
-/// Runs a command, and returns the data of its answer.
+/// Runs a command, and returns the `data` field of its JSON output.
 fn answer(command: &mut Command) -> Result<Value, String> {
     let output = command.arg("--json").output().map_err(|error| format!("cannot run postroad: {error}"))?;
     let mut envelope: Value = serde_json::from_slice(&output.stdout).unwrap_or_default();

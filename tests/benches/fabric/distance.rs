@@ -1,4 +1,5 @@
-//! How long users wait at a distance, with and without loss: a link through a relay, and ssh through a jump host.
+//! Measures latency over long distances, with and without packet loss. Compares a link through a relay with ssh through
+//! a jump host.
 
 use std::{io, net::SocketAddr, thread, time::Duration};
 
@@ -25,18 +26,18 @@ const JUMP: usize = 0;
 const CONSUMER: usize = 2;
 const TARGET: usize = 3;
 
-/// From one host to another. A round trip through a relay or a jump host takes four times as long.
+/// The one-way delay between two hosts. A round trip through a relay or a jump host takes four times as long.
 const DELAY: Duration = Duration::from_millis(10);
 
-/// The share of packets that are lost on the way from one end to the other, half of them on each hop.
+/// The end-to-end packet loss rates. Half of the loss occurs on each hop.
 const LOSSES: [f64; 2] = [0.0, 0.005];
 
-/// What is downloaded, and how often in each round.
+/// The name and size of each download, and how often it runs per round.
 const DOWNLOADS: [(&str, u64, u32); 3] = [("the first byte", 1, 3), ("100 kB", 100_000, 3), ("1 MB", 1_000_000, 3)];
 
 const LARGE_BYTES: u64 = 100_000_000;
 
-/// How many rounds the loads get that take seconds.
+/// The maximum number of rounds for loads that take seconds.
 const LONG_ROUNDS_MAX: u32 = 5;
 
 pub(crate) fn measure(size: Size, report: &mut Report) -> Result<(), String> {
@@ -69,7 +70,7 @@ pub(crate) fn measure(size: Size, report: &mut Report) -> Result<(), String> {
 
 struct Distance {
     runtime: Runtime,
-    /// ssh, and the link.
+    /// The addresses of the ssh tunnel and the link.
     tools: [SocketAddr; 2],
     size: Size,
 }
@@ -104,7 +105,7 @@ impl Distance {
         Ok(())
     }
 
-    /// The times of each tool, which take turns.
+    /// Runs the load on the tools alternately, and returns the times for each tool.
     fn in_turn(&self, rounds: u32, load: impl Fn(SocketAddr) -> io::Result<Vec<f64>>) -> io::Result<[Vec<f64>; 2]> {
         let mut times = [Vec::new(), Vec::new()];
         for _ in 0..rounds {
@@ -124,7 +125,7 @@ impl Distance {
             transfer.try_join_next().transpose()?.transpose()?;
             io::Result::Ok(round_trips)
         })?;
-        // Until what was under way has arrived.
+        // Wait until the data in flight has arrived.
         thread::sleep(Duration::from_millis(500));
         Ok(round_trips.into_iter().map(|micros| micros / 1e3).collect())
     }

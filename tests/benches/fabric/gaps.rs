@@ -1,4 +1,4 @@
-//! The table of pauses that the steps with drains and kills print.
+//! Prints the table of pauses for the steps that drain and kill relays.
 
 use postroad_test_support::bench::{
     figures::quantile,
@@ -13,7 +13,7 @@ pub(crate) enum Packets {
     OverTcp,
 }
 
-/// One row: its name, its samples in milliseconds, and perhaps a goal as a quantile and its limit.
+/// A row with its name, its samples in milliseconds, and an optional goal given as a quantile and its limit.
 pub(crate) struct Row<'a>(pub(crate) &'a str, pub(crate) &'a [f64], pub(crate) Option<(f64, f64)>);
 
 /// Reports a step.

@@ -1,5 +1,5 @@
-//! Measures a transfer that never pauses: round trips of messages beside it, and its longest gap when the relay of its lane
-//! is drained or killed.
+//! Measures a continuous transfer: the round-trip time of concurrent messages, and the transfer's longest pause when
+//! its lane's relay is drained or killed.
 
 use std::time::Duration;
 
@@ -19,10 +19,10 @@ use crate::{
     tools::{Tool, said},
 };
 
-/// How long messages are exchanged beside the transfer.
+/// How long messages are exchanged during the transfer.
 const PINGS_FOR: Duration = Duration::from_secs(3);
 
-/// All in milliseconds.
+/// All samples are in milliseconds.
 #[derive(Default)]
 struct Samples {
     pings: Vec<f64>,
@@ -31,7 +31,7 @@ struct Samples {
     killed: Gaps,
 }
 
-/// Drains and kills this often, and stops the tool.
+/// Drains and kills a relay `count` times, and then stops the tool.
 pub(crate) fn measure(
     runtime: &Runtime,
     mut tool: Tool,
@@ -82,8 +82,8 @@ async fn samples(tool: &mut Tool, count: u32) -> Result<Samples, String> {
     transfer.try_join_next().map_or(Ok(samples), |ended| Err(format!("the transfer has ended: {ended:?}")))
 }
 
-/// Starts a killed relay once both ends miss it. Until their next probe they list it as usable, which [`lane_relay`] would
-/// take for its return: the next kill would leave two relays dead.
+/// Restarts a killed relay once both ends have noticed that it is down. Until their next probe they list it as usable.
+/// [`lane_relay`] would mistake that for its return, and the next kill would leave two relays dead.
 async fn restart(fleet: &mut Fleet, relay: &str) -> Result<(), String> {
     both_ends(fleet, "the killed relay is missed", |seen| !seen.can_use_all_relays()).await?;
     fleet.start(relay).map_err(|error| said(&error))
@@ -96,7 +96,7 @@ async fn lane_relay(fleet: &mut Fleet) -> Result<String, String> {
     Ok(seen.lane_relay().unwrap_or_default().to_owned())
 }
 
-/// Waits for the receiving node and then for the sending one, and returns the status of that.
+/// Waits for the receiving node and then for the sending node, and returns the sender's status.
 async fn both_ends(fleet: &mut Fleet, what: &str, wanted: fn(&NodeStatus) -> bool) -> Result<NodeStatus, String> {
     fleet.wait_until(CONSUMER, what, READY_WITHIN, wanted).await.map_err(|error| said(&error))?;
     fleet.wait_until(TARGET, what, READY_WITHIN, wanted).await.map_err(|error| said(&error))

@@ -1,5 +1,5 @@
-//! The applications at both ends of each tool: one transfer, exchanges, connections, and idle connections. A connection
-//! begins with 16 bytes, of which the first is its kind.
+//! The applications at both ends of each tool: a bulk transfer, message exchanges, short connections, and idle
+//! connections. A connection starts with a hello of 16 bytes, whose first byte selects its kind.
 
 use std::{
     io,
@@ -24,15 +24,15 @@ pub(crate) const BLOCK_BYTES: usize = 64 << 10;
 /// The length of one message of an exchange.
 pub(crate) const MESSAGE_BYTES: usize = 100;
 
-/// Echoes its hello and ends, like the demonstration's own probe.
+/// The server echoes the hello and closes, like the demo's own probe.
 const PROBE: u8 = b'P';
-/// Sends until its end of file, and receives how many bytes arrived.
+/// The client sends until its end of file, and the server replies with the number of bytes received.
 const BULK: u8 = b'B';
-/// Receives blocks for ever, each of which begins with its number.
+/// The client receives blocks indefinitely. Each block starts with its number.
 pub(crate) const ENDLESS: u8 = b'D';
-/// Receives as many bytes as the second half of its hello says.
+/// The client receives the number of bytes given in the second half of its hello.
 const DOWNLOAD: u8 = b'G';
-/// Messages that are echoed.
+/// The server echoes every message.
 const ECHO: u8 = b'E';
 
 /// Accepts connections until it is dropped.
@@ -43,7 +43,7 @@ pub(crate) async fn serve(listener: Arc<TcpListener>) {
             biased;
             Some(_) = open.join_next() => {}
             accepted = listener.accept() => match accepted {
-                // A connection that ends early is its client's to report.
+                // If a connection closes early, its client reports that.
                 Ok((stream, _)) => _ = open.spawn(async move { answer(stream).await.unwrap_or(()) }),
                 Err(_) => tokio::time::sleep(Duration::from_millis(10)).await,
             },
@@ -114,7 +114,7 @@ async fn send(stream: &mut TcpStream, bytes: u64) -> io::Result<()> {
     Ok(())
 }
 
-/// Reads exactly so many bytes, and keeps none.
+/// Reads and discards exactly `bytes` bytes.
 pub(crate) async fn receive(stream: &mut TcpStream, bytes: u64, buffer: &mut [u8]) -> io::Result<()> {
     let mut left = bytes;
     while left > 0 {
@@ -127,14 +127,14 @@ pub(crate) async fn receive(stream: &mut TcpStream, bytes: u64, buffer: &mut [u8
     Ok(())
 }
 
-/// Asks for so many bytes over a new connection, and returns how long it took until the last of them.
+/// Downloads `bytes` bytes over a new connection, and returns the time until the last byte.
 pub(crate) async fn download(to: SocketAddr, bytes: u64) -> io::Result<Duration> {
     let (mut buffer, began) = (vec![0; 4 * BLOCK_BYTES], Instant::now());
     receive(&mut connect_with(to, DOWNLOAD, bytes).await?, bytes, &mut buffer).await?;
     Ok(began.elapsed())
 }
 
-/// One connection with one echoed byte.
+/// Opens one connection and checks that its hello is echoed.
 pub(crate) async fn probe(to: SocketAddr) -> io::Result<()> {
     let mut stream = connect(to, PROBE).await?;
     let mut hello = [0; HELLO_BYTES];
@@ -156,7 +156,7 @@ pub(crate) async fn bulk(to: SocketAddr, bytes: u64) -> io::Result<()> {
     Err(io::Error::new(io::ErrorKind::InvalidData, format!("{arrived} of {bytes} bytes arrived")))
 }
 
-/// Sends this many bytes in so many flows one after the other, several times at once; returns how long that took.
+/// Runs `at_a_time` concurrent transfers of `bytes`, each split into `count` sequential flows. Returns the total time.
 pub(crate) async fn transfers(to: SocketAddr, bytes: u64, (count, at_a_time): (u64, u64)) -> io::Result<Duration> {
     let (began, mut tasks) = (Instant::now(), JoinSet::new());
     for _ in 0..at_a_time {
@@ -170,7 +170,7 @@ pub(crate) async fn transfers(to: SocketAddr, bytes: u64, (count, at_a_time): (u
     tasks.join_all().await.into_iter().collect::<io::Result<()>>().map(|()| began.elapsed())
 }
 
-/// Exchanges messages over this many connections, each as fast as answers arrive; returns the round trips in µs.
+/// Exchanges messages over `flows` connections, as fast as responses arrive. Returns the round-trip times in µs.
 pub(crate) async fn exchange(to: SocketAddr, flows: usize, duration: Duration) -> io::Result<Vec<f64>> {
     let mut tasks = JoinSet::new();
     for _ in 0..flows {
@@ -239,7 +239,7 @@ async fn turn(stream: &mut TcpStream) -> io::Result<()> {
     Ok(())
 }
 
-/// Opens, uses once and closes connections, this many in parallel; returns their number.
+/// Repeatedly opens, uses and closes connections, `at_a_time` in parallel. Returns their total number.
 pub(crate) async fn connections(to: SocketAddr, at_a_time: usize, duration: Duration) -> io::Result<u64> {
     let mut tasks = JoinSet::new();
     for _ in 0..at_a_time {
@@ -270,7 +270,7 @@ pub(crate) async fn idle(to: SocketAddr, count: usize) -> io::Result<Vec<TcpStre
     Ok(open)
 }
 
-/// Exchanges one message over each of these connections at once, and returns how long the slowest took.
+/// Exchanges one message over all these connections concurrently, and returns how long the slowest took.
 pub(crate) async fn use_each(open: &mut [TcpStream]) -> io::Result<Duration> {
     let began = Instant::now();
     futures_util::future::try_join_all(open.iter_mut().map(turn)).await.map(|_| began.elapsed())

@@ -1,10 +1,12 @@
-//! Compares the cost and speed of the fabric with other tools for the same purpose, in one run on one machine.
+//! Compares the overhead and speed of Postroad's links with similar tools, in one run on one machine.
 //!
-//! `cargo bench --bench fabric` measures everything; `cargo bench --bench fabric -- bulk exchange` only the named steps
-//! of `bulk`, `exchange`, `connections`, `idle`, `web`, `distance`, `scale`, `overload`, `stall`, `moves`, `lanes`, `tcp`,
-//! which repeats the last three in a network without UDP, and `upgrade`; with `quick` each step is short. Results are the
-//! CPU seconds of each tool's processes and ratios to HAProxy's or ssh's in the same round: elapsed time depends on what
-//! else runs on the machine.
+//! `cargo bench --bench fabric` measures everything, and `cargo bench --bench fabric -- bulk exchange` runs only the
+//! named steps. The steps are `bulk`, `exchange`, `connections`, `idle`, `web`, `distance`, `scale`, `overload`,
+//! `stall`, `moves`, `lanes`, `tcp` and `upgrade`. `tcp` repeats `stall`, `moves` and `lanes` in a network without UDP.
+//! `quick` shortens each step.
+//!
+//! The results are the CPU seconds of each tool's processes, and their ratio to HAProxy or ssh in the same round.
+//! Elapsed time would depend on what else is running on the machine.
 
 mod applications;
 mod cluster;
@@ -43,7 +45,7 @@ use tools::Starter;
 /// The steps that compare Postroad with other tools.
 const COMPARISONS: [&str; 4] = ["bulk", "exchange", "connections", "idle"];
 
-/// The steps that take relays away.
+/// The steps that kill or drain relays.
 const FAILOVERS: [&str; 3] = ["stall", "moves", "lanes"];
 
 fn main() -> ExitCode {
@@ -109,7 +111,7 @@ fn fail_over(chosen: &[&str], size: Size, packets: Packets, report: &mut Report)
     Ok(())
 }
 
-/// Measures in a network namespace of its own, whose firewall it may use.
+/// Runs a measurement in its own network namespace, where it may use the firewall.
 fn in_namespace(
     mut report: Report,
     measure: impl FnOnce(Networks, &mut Report) -> Result<(), String> + Send + 'static,
@@ -121,12 +123,12 @@ fn in_namespace(
 }
 
 fn at_rest(size: Size, measure: impl FnOnce(&Rest<'_>) -> Result<(), String>) -> Result<(), String> {
-    // Not 127.0.0.1, where the packets of ssh are counted.
+    // Avoid 127.0.0.1, because the packets of ssh are counted on that address.
     let (runtime, target) = begin_at("127.2.0.1:0")?;
     measure(&Rest { runtime: &runtime, target, size })
 }
 
-/// The runtime of the applications, and their target.
+/// Starts the runtime of the applications, and their target server.
 fn begin() -> Result<(Runtime, SocketAddr), String> {
     begin_at("127.0.0.1:0")
 }
@@ -153,7 +155,7 @@ fn compare(chosen: &[&str], size: Size, report: &mut Report) -> Result<(), Strin
     for start in starters {
         tools.extend(start(directory.path(), target)?);
     }
-    // Tools that are compared follow each other: the nearer in each round, the less the machine has drifted.
+    // Tools that are compared run consecutively, so that the machine's speed drifts as little as possible between them.
     tools.push(runtime.block_on(tools::between_relays(target))?);
     tools.extend(ssh::forward(directory.path(), target)?);
     tools.extend(tools::haproxy(directory.path(), target)?);

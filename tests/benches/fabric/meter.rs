@@ -1,5 +1,5 @@
-//! Measures the gaps of flows, and tells them from those of the machine: a hypervisor stops a processor for tens of
-//! milliseconds now and then. A real-time thread on each processor wakes late only for that.
+//! Measures pauses in flows, and separates them from pauses of the machine. A hypervisor occasionally stops a CPU for
+//! tens of milliseconds, and that is the only reason for a real-time thread on that CPU to wake up late.
 
 use std::{
     process::Command,
@@ -14,7 +14,7 @@ use std::{
 
 use rustix::thread::{CpuSet, gettid, sched_getaffinity, sched_setaffinity};
 
-/// A sample is left out if the machine has paused for so long meanwhile: half of the tightest goal.
+/// A sample is discarded if the machine paused for this long during it. The value is half of the tightest goal.
 const PAUSE_MAX_US: u64 = 10_000;
 
 /// How long the real-time threads sleep.
@@ -24,7 +24,7 @@ const SLEEP: Duration = Duration::from_millis(2);
 #[derive(Default)]
 pub(crate) struct Gaps {
     pub(crate) kept: Vec<f64>,
-    /// Those during which the machine has paused, whatever their length.
+    /// The samples during which the machine paused, regardless of their length.
     pub(crate) left_out: Vec<f64>,
 }
 
@@ -32,12 +32,12 @@ pub(crate) struct Gaps {
 pub(crate) struct Meter {
     gap_us: Arc<AtomicU64>,
     pause_us: Arc<AtomicU64>,
-    /// How many samples of a kind may be left out, so that a bad machine comes to an end too.
+    /// How many samples of a kind may be discarded, so that the benchmark also finishes on a noisy machine.
     left_out_max: usize,
 }
 
 impl Meter {
-    /// For a load that keeps its longest gap in `gap_us`.
+    /// Creates a meter for a load that records its longest pause in `gap_us`.
     pub(crate) fn new(gap_us: Arc<AtomicU64>, left_out_max: usize) -> Self {
         let pause_us = Arc::new(AtomicU64::new(0));
         let allowed = sched_getaffinity(None).unwrap_or_default();
@@ -47,13 +47,13 @@ impl Meter {
         Self { gap_us, pause_us, left_out_max }
     }
 
-    /// Begins a sample.
+    /// Starts a sample.
     pub(crate) fn begin(&self) {
         self.gap_us.store(0, Ordering::Relaxed);
         self.pause_us.store(0, Ordering::Relaxed);
     }
 
-    /// Ends it after this time, and begins the next.
+    /// Finishes the sample after `duration`, and starts the next.
     pub(crate) async fn end_after(&self, duration: Duration, gaps: &mut Gaps) {
         tokio::time::sleep(duration).await;
         let gap_ms = self.gap_us.swap(0, Ordering::Relaxed) as f64 / 1e3;
@@ -64,7 +64,7 @@ impl Meter {
     }
 }
 
-/// Keeps the longest pause of a processor, for as long as anybody reads it. False if that is not allowed.
+/// Records the longest pause of a CPU until `pause_us` is dropped. Returns false if real-time threads are not allowed.
 fn watch(cpu: usize, pause_us: Weak<AtomicU64>) -> bool {
     let (started, has_started) = mpsc::channel();
     thread::spawn(move || {

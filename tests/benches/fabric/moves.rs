@@ -1,5 +1,5 @@
-//! Measures how long flows stall when their relay is drained, with many drains on real processes. The gap of a move is
-//! the longest round trip of any message meanwhile, on a few flows without pauses.
+//! Measures how long flows stall when their relay is drained, over many drains with real processes. The stall of a move
+//! is the longest round trip of any message during the move, on a few continuously busy flows.
 
 use std::time::Duration;
 
@@ -18,17 +18,17 @@ use crate::{
     tools::{Tool, said},
 };
 
-/// Flows without pauses: with more flows than processors, they would wait for each other.
+/// The number of busy flows. With more flows than CPUs, they would wait for each other.
 const FLOWS: usize = 2;
 
-/// How long the flows are watched before a drain begins and after it has ended, to know their usual round trip and to
-/// include late gaps.
+/// How long the flows are observed before and after a drain, to measure their usual round trip and to include late
+/// stalls.
 pub(crate) const AROUND: Duration = Duration::from_millis(300);
 
 /// How long until relays are probed again.
 pub(crate) const READY_WITHIN: Duration = Duration::from_mins(1);
 
-/// Drains the relay in use this often, and stops the tool.
+/// Drains the active relay `moves` times, and then stops the tool.
 pub(crate) fn measure(
     runtime: &Runtime,
     mut tool: Tool,

@@ -1,4 +1,5 @@
-//! Whether overload ends by itself: a whole fleet joins within a minute, and then one of its relays dies.
+//! Measures whether a fleet recovers from overload automatically. The whole fleet joins within a minute, and then one
+//! of its relays dies.
 
 use std::{
     sync::OnceLock,
@@ -24,15 +25,16 @@ use crate::{
     steps::connections_max,
 };
 
-/// The pause between the beginnings of two joins: 200 begin within a minute.
+/// The interval between the starts of two joins, so that 200 start within a minute.
 const JOIN_EVERY: Duration = Duration::from_millis(300);
 
-/// A fleet is at rest once it takes no more than so many cores for [`QUIET`] and loses no session. That is the goal for 200 nodes.
+/// A fleet is idle once it uses at most this many cores for [`QUIET`] and loses no session. This is the goal for 200
+/// nodes.
 const REST_CORES: f64 = 1.0;
 
 const QUIET: Duration = Duration::from_secs(10);
 
-/// A fleet that is not at rest by then has collapsed.
+/// A fleet that is not idle after this long has collapsed.
 const GIVE_UP_AFTER: Duration = Duration::from_mins(3);
 
 /// What a node logs when it loses a relay.
@@ -82,8 +84,8 @@ pub(crate) fn measure(rest: &Rest<'_>, report: &mut Report) -> Result<(), String
     Ok(())
 }
 
-/// Has so many nodes join, none of which waits for the others to finish. Each gets a link to the one before it, and a flow
-/// there. Returns their processes and flows, and how long each took.
+/// Joins `count` nodes concurrently. Each gets a link to the previous node, and a flow over that link. Returns each
+/// node's process, flows and join time.
 fn join_all(
     rest: &Rest<'_>,
     cluster: &GrowingCluster,
@@ -99,7 +101,7 @@ fn join_all(
             joined[before].wait();
             rest.connect(cluster.link(node, Node(first + before), rest.target)?, 1)
         };
-        // The process runs on if its link fails, so that no other node fails for that.
+        // The process keeps running if its link fails, so that no other node fails as a result.
         let flow =
             process.as_ref().map_err(String::clone).and_then(|_| place.checked_sub(1).map_or(Ok(Vec::new()), link));
         (process, flow.inspect_err(|reason| eprintln!("  node {place}: {reason}")), began.elapsed())
@@ -117,7 +119,7 @@ fn join_all(
     all.collect::<Option<_>>().ok_or_else(|| format!("{failed} of {count} nodes have failed"))
 }
 
-/// Waits until the fleet has been quiet, and returns how many seconds after `since` that began.
+/// Waits until the fleet is idle, and returns how many seconds after `since` the idle period started.
 fn until_rest(cluster: &GrowingCluster, since: Instant) -> Result<f64, String> {
     let look = || (Instant::now(), cost::exact_cpu_seconds(&cluster.pids()), sessions_closed(cluster));
     let (mut began, mut cpu, mut closed) = look();

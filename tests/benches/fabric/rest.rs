@@ -1,4 +1,4 @@
-//! What a fleet costs while it does nothing: single nodes with few and many links, and whole fleets of several sizes.
+//! Measures the overhead of an idle fleet: single nodes with few and many links, and whole fleets of several sizes.
 
 use std::{
     net::SocketAddr,
@@ -22,11 +22,11 @@ use crate::{
     usage::{self, Group, HEADINGS},
 };
 
-/// After this time the probes that follow a new circuit have ended.
+/// The probes that follow a new circuit have finished after this time.
 const SETTLE: Duration = Duration::from_secs(25);
 
-/// The same for a fleet that has grown at once. That delays its pings, and circuits compare their relays again after
-/// seven of them, which a large pool gets every few seconds.
+/// Like [`SETTLE`], for a fleet that has grown suddenly. The growth delays its pings, and circuits compare their relays
+/// again after seven pings. In a large pool, pings are several seconds apart.
 const FLEET_SETTLE: Duration = Duration::from_secs(70);
 
 const PEERS: usize = 20;
@@ -45,7 +45,7 @@ pub(crate) struct Rest<'a> {
 }
 
 impl Rest<'_> {
-    /// Nodes without links, with one, and with many, beside three relays.
+    /// Measures nodes with no links, one link and many links, in a cluster with three relays.
     pub(crate) fn nodes(&self, report: &mut Report) -> Result<(), String> {
         let mut cluster = GrowingCluster::found(None)?;
         let relays = [cluster.add_relay()?, cluster.add_relay()?];
@@ -94,7 +94,8 @@ impl Rest<'_> {
         Ok(())
     }
 
-    /// One fleet that grows. Each node has a link to the node before it, so all but the first and last have two.
+    /// Measures one fleet as it grows. Each node has a link to the previous node, so all except the first and last have
+    /// two.
     pub(crate) fn fleets(&self, report: &mut Report) -> Result<(), String> {
         connections_max();
         let mut cluster = GrowingCluster::found(None)?;
@@ -144,7 +145,7 @@ impl Rest<'_> {
             }));
         }
 
-        // The circuits' choices are not known here, so a third of the relays die.
+        // It is not known here which relays the circuits use, so kill a third of the relays.
         let killed = relays.len().div_ceil(3);
         relays.iter().take(killed).for_each(|relay| cluster.kill(*relay));
         let flows = open.len();
@@ -163,7 +164,7 @@ impl Rest<'_> {
         until("a new link carries connections", attempt)
     }
 
-    /// So many ssh tunnels; none if ssh is not installed.
+    /// Starts `count` ssh tunnels, or none if ssh is not installed.
     fn tunnels(&self, directory: &Path, count: usize) -> Result<Vec<Tool>, String> {
         let start = |number: usize| {
             let own = directory.join(number.to_string());

@@ -1,5 +1,5 @@
-//! Measures several cases in turn, again and again. A machine's speed drifts by more than tools differ, so only figures of the
-//! same round are compared.
+//! Measures several cases in alternating rounds. A machine's speed drifts by more than the tools differ, so only
+//! results from the same round are compared.
 
 use postroad_test_support::bench::{
     cost,
@@ -11,7 +11,7 @@ use serde_json::{Map, Value, json};
 
 use crate::tools::Tool;
 
-/// What a load has done.
+/// The work that a load has completed.
 pub(crate) struct Work {
     /// What the CPU seconds are divided by: gigabytes, or millions of exchanges.
     pub(crate) units: f64,
@@ -28,19 +28,19 @@ pub(crate) struct Case<'a> {
 
 /// One measurement of a case.
 struct Sample {
-    /// CPU seconds for a unit of work, of each part of the tool.
+    /// The CPU seconds per unit of work, for each part of the tool.
     cpu: Vec<f64>,
     figures: Vec<f64>,
 }
 
-/// The measurements of a case, one a round.
+/// The measurements of a case, one per round.
 pub(crate) struct Series {
     pub(crate) name: String,
     parts: Vec<&'static str>,
     samples: Vec<Sample>,
 }
 
-/// Measures each case once a round. Every second round goes backwards, so that no case always follows the same one.
+/// Measures each case once per round. Every second round runs in reverse, so that no case always follows the same one.
 pub(crate) fn in_turn(cases: &[Case<'_>], rounds: u32) -> Result<Vec<Series>, String> {
     let empty = |case: &Case<'_>| Series {
         name: case.name.clone(),
@@ -73,7 +73,7 @@ impl Series {
         self.samples.iter().map(|sample| sample.cpu.iter().fold(0.0, |sum, part| sum + part)).collect()
     }
 
-    /// The same of its part in the middle, if it has one.
+    /// The CPU of the tool's relay or proxy in each round, if it has one.
     pub(crate) fn relay_cpu(&self) -> Option<Vec<f64>> {
         let place = self.parts.iter().position(|part| ["relay", "proxy"].contains(part))?;
         Some(self.samples.iter().map(|sample| sample.cpu[place]).collect())
@@ -91,11 +91,11 @@ impl Series {
     }
 }
 
-/// A figure of each part of a tool.
+/// One value for each part of a tool.
 pub(crate) struct ByPart(pub(crate) Vec<(&'static str, f64)>);
 
 impl ByPart {
-    /// As `consumer 1.2 + relay 0.5 + target 1.3`.
+    /// Formats the values as `consumer 1.2 + relay 0.5 + target 1.3`.
     pub(crate) fn text(&self, digits: usize) -> String {
         self.0.iter().map(|(part, value)| format!("{part} {value:.digits$}")).collect::<Vec<_>>().join(" + ")
     }
@@ -110,7 +110,7 @@ pub(crate) fn ratios(ours: &[f64], theirs: &[f64]) -> Vec<f64> {
     ours.iter().zip(theirs).map(|(ours, theirs)| ours / theirs).collect()
 }
 
-/// Judges the median of the rounds' ratios, and shows how far they spread.
+/// Compares the median of the rounds' ratios with the goal, and prints their interquartile range.
 pub(crate) fn goal(report: &mut Report, what: &str, ratios: &[f64], at_most: f64) {
     report.goal(what, median(ratios), at_most, " ×");
     let [low, high] = [0.25, 0.75].map(|share| quantile(ratios, share));

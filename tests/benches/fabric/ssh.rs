@@ -1,4 +1,4 @@
-//! OpenSSH as a tool: a separate server with its own keys, and a client that forwards a port.
+//! Runs OpenSSH for comparison: a separate server with its own keys, and a client that forwards a port.
 
 use std::{
     fs,
@@ -27,7 +27,7 @@ struct OpenSsh {
 }
 
 impl OpenSsh {
-    /// Nothing if it is not installed.
+    /// Returns `None` if OpenSSH is not installed.
     fn prepare(directory: &Path) -> Result<Option<Self>, String> {
         let (Some(server), Some(client), Some(keygen)) = (program("sshd")?, program("ssh")?, program("ssh-keygen")?)
         else {
@@ -48,7 +48,7 @@ impl OpenSsh {
              PasswordAuthentication no\nPermitRootLogin prohibit-password\n"
         );
         write(&this.file("server"), &server)?;
-        // In a file, since the client passes only that on to its connection with a jump host.
+        // The settings go into a file, because only the file also applies to the client's connection to a jump host.
         let client = format!(
             "Ciphers aes128-gcm@openssh.com\nExitOnForwardFailure yes\nIdentityFile {user}\n\
              UserKnownHostsFile {known}\nServerAliveInterval 15\n"
@@ -70,7 +70,7 @@ impl OpenSsh {
         Ok(server)
     }
 
-    /// The client's command, but for its destination.
+    /// The client command without its destination.
     fn client(&self, near: SocketAddr, target: SocketAddr) -> Command {
         let mut command = Command::new(&self.client);
         command.args(["-N", "-F"]).arg(self.file("client")).args(["-L", &format!("{near}:{target}")]);

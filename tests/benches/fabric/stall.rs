@@ -1,7 +1,9 @@
-//! Measures how long flows stall when their relay is killed, with many kills on real processes. The stall of a kill is
-//! the longest pause of any flow from before it until the relay is ready again, including the 20 ms between two
-//! messages of a flow. Once on plain loopback, where ICMP tells of the death, and once behind proxies that delay packets
-//! and pass no ICMP on.
+//! Measures how long flows stall when their relay is killed, over many kills with real processes. The stall of a kill
+//! is the longest pause of any flow from before the kill until the relay is ready again. It includes the 20 ms between
+//! two messages of a flow.
+//!
+//! The measurement runs once on plain loopback, where ICMP reports the dead relay, and once behind proxies that delay
+//! packets and do not forward ICMP.
 
 use std::process::Command;
 
@@ -10,10 +12,10 @@ use serde_json::Value;
 
 use crate::gaps::{self, Packets, Row};
 
-/// Kills the relay in use this often, for each round trip.
+/// Kills the active relay `kills` times for each round-trip time.
 pub(crate) fn measure(kills: u32, packets: Packets, report: &mut Report) -> Result<(), String> {
     let near = stalls(kills, 0)?;
-    // The proxies pass no TCP on.
+    // The proxies do not forward TCP.
     let far = if packets == Packets::OverUdp { Some(stalls(kills, 20)?) } else { None };
     let mut rows = vec![Row("small flows after a kill", &near, Some((0.99, 80.0)))];
     rows.extend(far.as_ref().map(|far| Row("the same with 20 ms of round trip", far, Some((0.99, 300.0)))));
@@ -21,7 +23,7 @@ pub(crate) fn measure(kills: u32, packets: Packets, report: &mut Report) -> Resu
     Ok(())
 }
 
-/// The longest stall of each kill in milliseconds, from the demonstration's own report.
+/// The longest stall of each kill in milliseconds, as reported by the demo.
 fn stalls(kills: u32, round_trip_ms: u32) -> Result<Vec<f64>, String> {
     eprintln!("{kills} kills with {round_trip_ms} ms of round trip …");
     let program = paths::program();

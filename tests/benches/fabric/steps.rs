@@ -1,4 +1,5 @@
-//! The steps that compare tools: a transfer, exchanges, connections and idle ones, each with the cost of every process.
+//! The steps that compare tools: a transfer, exchanges, short connections and idle connections. Each step measures the
+//! resource usage of every process.
 
 use std::time::{Duration, Instant};
 
@@ -22,7 +23,7 @@ use crate::{
 pub(crate) struct Size {
     /// Bytes of a transfer.
     bytes: u64,
-    /// How often each case is measured; the median counts.
+    /// How often each case is measured. The median is reported.
     pub(crate) rounds: u32,
     /// How long exchanges and connections are measured in a round.
     pub(crate) duration: Duration,
@@ -32,9 +33,9 @@ pub(crate) struct Size {
     pub(crate) kills: u32,
     /// Drains of a relay.
     pub(crate) moves: u32,
-    /// Flows while a fleet is updated, and while their ends are reloaded.
+    /// The number of flows during a fleet update, and during a reload of their ends.
     pub(crate) upgraded: [usize; 2],
-    /// How long nodes at rest are watched.
+    /// How long idle nodes are observed.
     pub(crate) rest: Duration,
     /// The nodes and relays of each fleet.
     pub(crate) fleets: &'static [(usize, usize)],
@@ -65,16 +66,16 @@ impl Size {
     };
 }
 
-/// Idle connections are opened in so many batches. The first one fills the reused buffers, and does not count.
+/// Idle connections are opened in this many batches. The first batch fills reusable buffers and is not counted.
 const IDLE_BATCHES: usize = 4;
 
-/// After this time the round trips are normal again after the first transfer, so that flows get their usual relays.
+/// The time for round trips to return to normal after the first transfer, so that flows use their usual relays.
 pub(crate) const REST: Duration = Duration::from_secs(3);
 
 /// How many connections are opened in parallel.
 pub(crate) const AT_A_TIME: usize = 8;
 
-/// Into how many flows the transfer is also split, one after the other. The smallest get no lane of their own.
+/// The transfer is also split into these numbers of sequential flows. The smallest flows do not get their own lane.
 const SPLITS: [u64; 4] = [25, 125, 500, 1_000];
 
 /// A link between two relays may cost this share of the CPU time of ssh.
@@ -93,7 +94,7 @@ impl Comparison<'_> {
         self.warm_up()?;
         let checks: Vec<String> = self.tools.iter().map(|it| format!("{}: {}", it.name, it.verifies)).collect();
         println!("What the ends verify of each other: {}\n", checks.join("; "));
-        // Memory first: a heap keeps what other steps have left.
+        // Measure memory first, because the heap retains memory from other steps.
         for step in ["idle", "bulk", "exchange", "connections"].into_iter().filter(|step| chosen.contains(step)) {
             eprintln!("{step} …");
             match step {
@@ -119,7 +120,7 @@ impl Comparison<'_> {
         Ok(())
     }
 
-    /// A transfer in so many flows one after the other, several times at once.
+    /// A case with `at_a_time` concurrent transfers, each split into `count` sequential flows.
     fn transfer<'a>(&'a self, name: String, tool: &'a Tool, (count, at_a_time): (u64, u64)) -> Case<'a> {
         let load = move || {
             let took = self.runtime.block_on(load::transfers(tool.address, self.size.bytes, (count, at_a_time)))?;
@@ -129,7 +130,7 @@ impl Comparison<'_> {
         Case { name, tool, load: Box::new(load) }
     }
 
-    /// The name of a tool's case in which the transfer is split into so many flows.
+    /// The name of a tool's case in which the transfer is split into `count` flows.
     fn split_name(&self, tool: &str, count: u64) -> String {
         format!("{tool}, flows of {} MB", (self.size.bytes / count) as f64 / 1e6)
     }
@@ -144,7 +145,7 @@ impl Comparison<'_> {
             let name = |tool: &Tool| self.split_name(tool.name, count);
             let compared = self.tools.iter().filter(|tool| [POSTROAD, BETWEEN_RELAYS, tools::SSH].contains(&tool.name));
             let split: Vec<_> = compared.map(|tool| self.transfer(name(tool), tool, (count, 1))).collect();
-            // No goal depends on them.
+            // No goal depends on the split cases, so a few rounds are enough.
             all.extend(in_turn(&split, self.size.rounds.min(3))?);
         }
 
@@ -243,7 +244,7 @@ impl Comparison<'_> {
         let mut table = Table::new(["idle connections", "count", "KiB each", "of which"]);
         let (mut json, mut ours) = (Vec::new(), Vec::new());
         for tool in self.tools.iter().filter(|tool| !tool.parts.is_empty() && tool.name != BETWEEN_RELAYS) {
-            // Others have a thread for each, or a limit of their own.
+            // Other tools get fewer connections, because they use a thread for each or have their own limit.
             let wanted = if tool.name == POSTROAD { self.size.idle } else { self.size.idle * 2 / 5 };
             let count = wanted.min(connections_max());
             let parts = self.idle_kib(tool, count).map_err(|error| format!("{}: {error}", tool.name))?;
@@ -261,7 +262,7 @@ impl Comparison<'_> {
         Ok(())
     }
 
-    /// The memory for one more idle connection.
+    /// The memory that each additional idle connection uses.
     fn idle_kib(&self, tool: &Tool, count: usize) -> std::io::Result<ByPart> {
         let batch = count / IDLE_BATCHES;
         let (mut open, mut resident) = (Vec::new(), Vec::<Vec<u64>>::new());
@@ -271,7 +272,7 @@ impl Comparison<'_> {
             resident.push(tool.parts.iter().map(|(_, pids)| cost::resident_bytes(pids)).collect());
         }
         drop(open);
-        // Until every process has seen the end of so many.
+        // Wait until every process has seen all these connections close.
         std::thread::sleep(REST);
         let grown = |place: usize| resident[IDLE_BATCHES - 1][place] as f64 - resident[0][place] as f64;
         let each = |place| grown(place) / 1024.0 / (batch * (IDLE_BATCHES - 1)) as f64;
@@ -283,7 +284,7 @@ impl Comparison<'_> {
 pub(crate) fn connections_max() -> usize {
     const OTHER_DESCRIPTORS: u64 = 100;
     let maximum = getrlimit(Resource::Nofile).maximum;
-    // Where that fails, the limit stays as it is.
+    // If this fails, the limit stays unchanged.
     let _ = setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum });
     (getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX).saturating_sub(OTHER_DESCRIPTORS) / 2) as usize
 }
@@ -292,7 +293,8 @@ fn find<'a>(all: &'a [Series], name: &str) -> Option<&'a Series> {
     all.iter().find(|series| series.name == name)
 }
 
-/// At most this multiple of HAProxy's figure, and less than that of the tools that encrypt too, if they were measured.
+/// Checks that Postroad's result is at most `factor` times HAProxy's, and below that of the other tools that encrypt,
+/// if they were measured.
 fn goals(all: &[Series], figure: impl Fn(&Series) -> Option<Vec<f64>>, what: &str, factor: f64, report: &mut Report) {
     let of = |name: &str| find(all, name).and_then(&figure);
     let against = |other: &str| Some(ratios(&of(POSTROAD)?, &of(other)?));
@@ -312,7 +314,7 @@ fn goals(all: &[Series], figure: impl Fn(&Series) -> Option<Vec<f64>>, what: &st
     }
 }
 
-/// Judges the ratios of a link between two relays to ssh.
+/// Checks the goal for a link between two relays, relative to ssh.
 pub(crate) fn goal_between_relays(report: &mut Report, what: &str, ratios: &[f64]) {
     let what = format!("{what} between relays, as a multiple of that of ssh -L");
     rounds::goal(report, &what, ratios, BETWEEN_RELAYS_GOAL);

@@ -1,4 +1,4 @@
-//! The tools that are compared: Postroad, others for the same purpose, and no tool at all.
+//! The tools under comparison: Postroad, similar tools, and a direct connection.
 
 use std::{
     fs,
@@ -25,10 +25,10 @@ use rustix::process::{Pid, Signal, kill_process};
 /// HAProxy's name in the tables.
 pub(crate) const HAPROXY: &str = "haproxy TCP";
 
-/// What its master says when a new worker runs.
+/// What the HAProxy master logs when a new worker is running.
 const HAPROXY_LOADED: &str = "Loading success";
 
-/// That of a pair of stunnels.
+/// The name of the stunnel pair in the tables.
 pub(crate) const STUNNEL: &str = "stunnel pair";
 
 const RATHOLE: &str = "rathole TLS";
@@ -38,7 +38,7 @@ const IROH: &str = "iroh (dumbpipe)";
 /// Tools that encrypt from node to node, as Postroad does, and that it must outperform.
 pub(crate) const TO_BE_AHEAD_OF: [&str; 3] = [RATHOLE, SSH, IROH];
 
-/// How long a tool may take until it carries connections.
+/// How long a tool may take before it carries connections.
 pub(crate) const START_WITHIN: Duration = Duration::from_secs(10);
 
 /// How long iroh may take to detect that its relays are unreachable, at each end.
@@ -47,7 +47,7 @@ const IROH_WITHIN: Duration = Duration::from_secs(30);
 /// A tool that carries connections to the target.
 pub(crate) struct Tool {
     pub(crate) name: &'static str,
-    /// What its ends verify of each other, since that costs too.
+    /// What its ends verify about each other, because that also has a cost.
     pub(crate) verifies: &'static str,
     /// The address for the consumer's applications.
     pub(crate) address: SocketAddr,
@@ -60,13 +60,13 @@ pub(crate) struct Tool {
 
 /// How the first of a tool's processes is replaced by a new version.
 enum Replacement {
-    /// It is stopped, and started again by this command with this log.
+    /// The process is stopped, and then restarted with this command and this log.
     Restart(Box<Command>, PathBuf),
-    /// It is a master, which starts a new worker at SIGUSR2.
+    /// The process is a master that starts a new worker on SIGUSR2.
     Reload,
 }
 
-/// Starts a tool with a directory for its files, and the target; nothing if it is not installed.
+/// Starts a tool, given a directory for its files and the target. Returns `None` if the tool is not installed.
 pub(crate) type Starter = fn(&Path, SocketAddr) -> Result<Option<Tool>, String>;
 
 impl Tool {
@@ -80,7 +80,7 @@ impl Tool {
         Self { replacement: Some(Replacement::Restart(Box::new(command), log)), ..self }
     }
 
-    /// The processes that [`Tool::replace`] is to replace.
+    /// The processes that [`Tool::replace`] should replace.
     pub(crate) fn workers(&self) -> Vec<u32> {
         let pid = self.processes.first().map(Process::pid);
         match (pid, &self.replacement) {
@@ -92,7 +92,7 @@ impl Tool {
         }
     }
 
-    /// Does what the tool's users do to run a new version.
+    /// Upgrades the tool the way its users would.
     pub(crate) fn replace(&mut self) -> Result<(), String> {
         let replacement = self.replacement.as_mut().ok_or_else(|| format!("{} cannot be replaced", self.name))?;
         let mut process = self.processes.remove(0);
@@ -113,7 +113,8 @@ impl Tool {
         Ok(())
     }
 
-    /// Adds a second link between the same two nodes, and uses that from now on. The first one must lead to an echo.
+    /// Adds a second link between the same two nodes, and uses it from now on. The first link must target an echo
+    /// server.
     pub(crate) async fn link_to(&mut self, target: SocketAddr) -> Result<(), String> {
         let fleet = self.fleet.as_mut().ok_or_else(|| format!("{} has no cluster", self.name))?;
         self.address = loopback(ports(1)?[0]);
@@ -140,13 +141,13 @@ pub(crate) fn loopback(port: u16) -> SocketAddr {
     ([127, 0, 0, 1], port).into()
 }
 
-/// No tool between the applications.
+/// A direct connection between the applications.
 pub(crate) fn raw(target: SocketAddr) -> Tool {
     let (name, verifies) = ("raw loopback", "nothing");
     Tool { name, verifies, address: target, parts: Vec::new(), processes: Vec::new(), fleet: None, replacement: None }
 }
 
-/// The nodes of the bench. The first control node has a relay too, so that there are three.
+/// The benchmark's nodes. The first control node is also a relay, so there are three relays.
 const NODES: [Planned; 5] = [
     (setup::FIRST, Role::Control, "1"),
     ("fra", Role::Relay, "fra"),
@@ -167,7 +168,7 @@ pub(crate) async fn postroad(target: SocketAddr) -> Result<Tool, String> {
 const CONTROL_NODES: [Planned; 3] =
     [(setup::FIRST, Role::Control, "1"), (CONSUMER, Role::Control, "2"), (TARGET, Role::Control, "3")];
 
-/// Its name in the tables.
+/// The name of this fleet in the tables.
 pub(crate) const BETWEEN_RELAYS: &str = "postroad between relays";
 
 /// Three control nodes, with a link to the target between two of them.
@@ -176,7 +177,7 @@ pub(crate) async fn between_relays(target: SocketAddr) -> Result<Tool, String> {
     Ok(Tool { name: BETWEEN_RELAYS, ..tool })
 }
 
-/// `others` names the part of the nodes that are no end of the link.
+/// `others` is the label for the nodes that are not an end of the link.
 async fn linked_fleet(nodes: &[Planned], others: &'static str, target: SocketAddr) -> Result<Tool, String> {
     let failed = |error: Failure| said(&error);
     let mut fleet = Fleet::of(PathBuf::from(paths::program()), nodes, false).map_err(failed)?;
@@ -186,7 +187,7 @@ async fn linked_fleet(nodes: &[Planned], others: &'static str, target: SocketAdd
         let members = fleet.members().iter().filter(|member| is_of(member.name));
         members.filter_map(Member::pid).collect::<Vec<u32>>()
     };
-    // Flows use several relays, so all of them count as one, with their other work.
+    // Flows use several relays, so all relays are counted together, including their other work.
     let ends = [CONSUMER, TARGET];
     let parts = vec![
         ("consumer", pids(&|name| name == CONSUMER)),
@@ -197,13 +198,13 @@ async fn linked_fleet(nodes: &[Planned], others: &'static str, target: SocketAdd
     Ok(Tool { fleet: Some(fleet), ..link(address, parts) })
 }
 
-/// A link of a cluster that somebody else runs.
+/// Wraps a link of a cluster that the caller manages.
 pub(crate) fn link(address: SocketAddr, parts: Vec<(&'static str, Vec<u32>)>) -> Tool {
     let verifies = "both nodes' certificates, the grant of each connection";
     Tool { name: POSTROAD, verifies, address, parts, processes: Vec::new(), fleet: None, replacement: None }
 }
 
-/// A tool of other processes, which `start` returns with their roles.
+/// Wraps running third-party processes, each with its role, as a tool.
 pub(crate) fn started(
     name: &'static str,
     verifies: &'static str,
@@ -219,12 +220,13 @@ pub(crate) fn write(path: &Path, text: &str) -> Result<(), String> {
     fs::write(path, text).map_err(|error| format!("cannot write {}: {error}", path.display()))
 }
 
-/// HAProxy as a TCP proxy: one process, nothing encrypted.
+/// HAProxy as a TCP proxy, with one process and no encryption.
 pub(crate) fn haproxy(directory: &Path, target: SocketAddr) -> Result<Option<Tool>, String> {
     start_haproxy(directory, target, &["-db"])
 }
 
-/// The same under a master, which passes the listener on at a reload. An old worker serves its connections to their end.
+/// HAProxy under a master, which hands the listener over on reload. An old worker serves its connections until they
+/// close.
 pub(crate) fn haproxy_master(directory: &Path, target: SocketAddr) -> Result<Option<Tool>, String> {
     let Some(mut tool) = start_haproxy(directory, target, &["-W", "-db"])? else { return Ok(None) };
     tool.processes[0].says(START_WITHIN, |said| said.contains(HAPROXY_LOADED).then_some(()))?;
@@ -249,7 +251,7 @@ fn start_haproxy(directory: &Path, target: SocketAddr, flags: &[&str]) -> Result
     Ok(Some(started(HAPROXY, "nothing", address, vec![("proxy", process)])))
 }
 
-/// Two stunnels: TLS 1.3 from one to the other, with a shared key.
+/// Two stunnel processes that are connected by TLS 1.3 with a pre-shared key.
 pub(crate) fn stunnel(directory: &Path, target: SocketAddr) -> Result<Option<Tool>, String> {
     let Some(program) = program("stunnel")? else { return Ok(None) };
     let found = ports(2)?;
@@ -279,7 +281,7 @@ pub(crate) fn stunnel(directory: &Path, target: SocketAddr) -> Result<Option<Too
     Ok(Some(started(STUNNEL, "a shared key, both ways", near, vec![("consumer", client), ("target", server)])))
 }
 
-/// rathole over TLS, whose certificate is made by openssl, or over noise where there is none.
+/// rathole over TLS with a certificate from openssl, or over Noise if openssl is unavailable.
 pub(crate) fn rathole(directory: &Path, target: SocketAddr) -> Result<Option<Tool>, String> {
     let Some(program) = program("rathole")? else { return Ok(None) };
     let found = ports(2)?;
@@ -327,7 +329,7 @@ pub(crate) fn rathole(directory: &Path, target: SocketAddr) -> Result<Option<Too
     Ok(Some(started(name, verifies, near, vec![("consumer", near_end), ("target", far_end)])))
 }
 
-/// iroh's pipe for TCP: it tries iroh's own relays first, and continues without them.
+/// iroh's TCP pipe. It tries iroh's own relays first, and then continues without them.
 pub(crate) fn iroh(directory: &Path, target: SocketAddr) -> Result<Option<Tool>, String> {
     let Some(program) = program("dumbpipe")? else { return Ok(None) };
     let near = loopback(ports(1)?[0]);
@@ -346,7 +348,7 @@ pub(crate) fn iroh(directory: &Path, target: SocketAddr) -> Result<Option<Tool>,
     Ok(Some(started(IROH, "both ends' keys", near, vec![("consumer", near_end), ("target", far_end)])))
 }
 
-/// A certificate for localhost for rathole; none without openssl.
+/// Creates a localhost certificate for rathole, or returns `None` without openssl.
 fn identity(directory: &Path) -> Option<(PathBuf, PathBuf)> {
     let file = |name: &str| directory.join(name);
     let (key, certificate, pfx) = (file("bench.key"), file("bench.crt"), file("bench.pfx"));
@@ -382,7 +384,7 @@ fn identity(directory: &Path) -> Option<(PathBuf, PathBuf)> {
     made.then_some((pfx, certificate))
 }
 
-/// A key pair, made by rathole.
+/// Generates a key pair with rathole.
 fn keys(program: &Path) -> Result<(String, String), String> {
     let output = Command::new(program).arg("--genkey").output();
     let output = output.map_err(|error| format!("rathole --genkey: {error}"))?;

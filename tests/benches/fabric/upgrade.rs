@@ -1,5 +1,6 @@
-//! Measures what applications notice when the program that carries their connections is replaced: a signed update of
-//! eight nodes, a reload of the two ends of many flows, and beside them a restart of `ssh -L` and a reload of HAProxy.
+//! Measures the disruption that applications see when the binary that carries their connections is replaced. It covers
+//! a signed update of eight nodes and a reload of both ends of many flows, compared with a restart of `ssh -L` and a
+//! reload of HAProxy.
 
 use std::{
     env,
@@ -35,7 +36,8 @@ use crate::{
     tools::{self, Starter, said},
 };
 
-/// Makes this program the target, at the address in it. Both ends of 10,000 flows would be too many files for one process.
+/// Makes this binary act as the target, listening on the given address. Holding both ends of 10,000 flows would take
+/// too many file descriptors for one process.
 pub(crate) const TARGET_VARIABLE: &str = "POSTROAD_BENCH_TARGET";
 
 const NODES: [Planned; 8] = [
@@ -59,9 +61,9 @@ struct Row {
     name: &'static str,
     noticed: Noticed,
     took: Duration,
-    /// Processes of the old program that still run afterwards.
+    /// Processes of the old binary that are still running afterwards.
     old_processes: usize,
-    /// Of the strict workload's replica; only Postroad has one.
+    /// Restarts of the strict workload's replica. Only Postroad has one.
     restarts: Option<usize>,
     pause_goal_ms: Option<f64>,
 }
@@ -92,7 +94,7 @@ fn text(error: io::Error) -> String {
     error.to_string()
 }
 
-/// Replaces the processes `old` while so many flows use an address.
+/// Replaces the processes in `old` while `flows` flows are using `address`.
 async fn under_load(
     name: &'static str,
     (address, flows): (SocketAddr, usize),
@@ -116,7 +118,7 @@ async fn under_load(
 async fn postroad(directory: &Path, target: SocketAddr, usual: usize, many: usize) -> Result<Vec<Row>, String> {
     let key = Key::generate(directory);
     let version = next_version()?;
-    // A debug build is too large to be sent around.
+    // A debug build is too large to distribute to the nodes.
     let archive = if cfg!(debug_assertions) {
         key.release(directory, &version)
     } else {
@@ -189,7 +191,7 @@ async fn update(fleet: &Fleet, archive: &Path) -> Result<(), String> {
     ask(fleet, FIRST, &["update", "start", &archive.display().to_string(), "--no-wait"]).await?;
     let until = Instant::now() + UPDATE_WITHIN;
     loop {
-        // While control nodes are replaced, the question may fail.
+        // This query may fail while control nodes are being replaced.
         let run = ask(fleet, FIRST, &["update", "status"]).await.map(|mut status| status["run"].take());
         let run = run.unwrap_or_else(Value::String);
         let is_done = |node: &Value| node["phase"] == "done";

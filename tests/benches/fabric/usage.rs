@@ -1,4 +1,4 @@
-//! What groups of processes use over some time: CPU time, memory, and the bytes that they send.
+//! Measures the CPU time, memory and outgoing traffic of groups of processes over a period.
 
 use std::{
     process::Command,
@@ -17,9 +17,9 @@ use crate::{
 /// Processes that do the same work, and whose mean is reported.
 pub(crate) struct Group {
     pids: Vec<u32>,
-    /// Selects the packets that they send, in the words of nftables.
+    /// An nftables expression that matches the packets that they send.
     packets: String,
-    /// How many hosts they stand for.
+    /// The number of hosts that they represent.
     hosts: usize,
 }
 
@@ -27,7 +27,7 @@ impl Group {
     pub(crate) fn of_nodes(cluster: &GrowingCluster, nodes: &[Node]) -> Self {
         let addresses: Vec<String> = nodes.iter().map(|node| node.address().to_string()).collect();
         let pids = nodes.iter().map(|node| cluster.pid(*node)).collect();
-        // A node's TCP packets here are the keepalives of its local applications' connections.
+        // Count only UDP, because a node's TCP packets here are keepalives on its local applications' connections.
         let packets = format!("ip saddr {{ {} }} meta l4proto udp", addresses.join(", "));
         Self { pids, packets, hosts: nodes.len() }
     }
@@ -42,9 +42,9 @@ impl Group {
 /// The mean of a group's hosts.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Usage {
-    /// With the headers of IP and of UDP or TCP.
+    /// Includes the IP and UDP or TCP headers.
     pub(crate) bytes_per_second: f64,
-    /// Of one core.
+    /// The percentage of one core.
     pub(crate) cpu_percent: f64,
     pub(crate) own_megabytes: f64,
 }
@@ -69,7 +69,7 @@ impl Usage {
 /// The headings of [`Usage::cells`].
 pub(crate) const HEADINGS: [&str; 4] = ["", "sends B/s", "% of a core", "own MB"];
 
-/// Watches the groups for this long. Also returns how many cores `all` have used together.
+/// Observes the groups for `duration`. Also returns how many cores the processes in `all` used in total.
 pub(crate) fn watch(groups: &[Group], all: &[u32], duration: Duration) -> Result<(Vec<Usage>, f64), String> {
     let cpu = || {
         let pids = groups.iter().map(|group| &group.pids[..]).chain([all]);

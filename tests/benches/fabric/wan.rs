@@ -1,5 +1,5 @@
-//! A network that delays and loses packets between the hosts of a benchmark. It runs in this process, over a TUN device on
-//! each host, since many kernels of virtual machines have no netem.
+//! A network that delays and drops packets between the hosts of a benchmark. It runs in this process over a TUN device
+//! on each host, because many virtual machine kernels do not have netem.
 
 use std::{
     fs::File,
@@ -20,7 +20,8 @@ use rustix::ioctl::{Updater, ioctl, opcode};
 
 const PACKET_BYTES: usize = 1_500;
 
-/// Packets of one host that are under way: 10 ms of 10 Gbit/s. Further ones wait in its device's queue.
+/// The maximum number of packets in flight from one host, enough for 10 ms at 10 Gbit/s. Additional packets wait in the
+/// device's queue.
 const PACKETS_UNDER_WAY_MAX: usize = 8_192;
 
 /// The address of a host in this network.
@@ -28,13 +29,13 @@ pub(crate) const fn address(host: usize) -> Ipv4Addr {
     Ipv4Addr::new(10, 98, 0, 1 + host as u8)
 }
 
-/// The network, whose threads end with the hosts' namespaces or with this process.
+/// The network. Its threads exit when the hosts' namespaces are removed or this process exits.
 pub(crate) struct Wan {
     lost_of_million: Arc<AtomicU32>,
 }
 
 impl Wan {
-    /// Connects so many hosts. A packet takes `delay` from one to another.
+    /// Connects `hosts` hosts, with a one-way delay of `delay`.
     pub(crate) fn connect(networks: Networks, hosts: usize, delay: Duration) -> Result<Self, String> {
         let devices: Result<Vec<File>, String> = (0..hosts).map(|host| device(networks, host)).collect();
         let (devices, lost_of_million) = (Arc::new(devices?), Arc::new(AtomicU32::new(0)));
@@ -63,7 +64,7 @@ impl Wan {
         Ok(Self { lost_of_million })
     }
 
-    /// From now on this share of the packets between any two hosts is lost.
+    /// Sets the fraction of packets that are lost between any two hosts.
     pub(crate) fn lose(&self, share: f64) {
         self.lost_of_million.store((share * 1e6) as u32, Ordering::Relaxed);
     }
@@ -77,7 +78,7 @@ struct InterfaceRequest {
     rest: [u8; 22],
 }
 
-/// Gives a host the device `wan`, and returns the end at which its packets come out.
+/// Creates the device `wan` on a host, and returns the file from which the host's packets are read.
 fn device(networks: Networks, host: usize) -> Result<File, String> {
     /// `IFF_TUN | IFF_NO_PI`: bare IP packets.
     const FLAGS: u16 = 0x1001;

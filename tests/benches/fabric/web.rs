@@ -1,4 +1,4 @@
-//! The cost of answers of the sizes that web traffic has, from nginx.
+//! Measures the overhead of responses with sizes typical of web traffic, served by nginx.
 
 use std::{
     fs, io,
@@ -33,7 +33,7 @@ use crate::{
     tools::{self, START_WITHIN, loopback, write},
 };
 
-/// A file that is requested again and again.
+/// A file that is requested repeatedly.
 #[derive(Clone, Copy)]
 struct Requests {
     name: &'static str,
@@ -47,7 +47,7 @@ const LOADS: [Requests; 3] = [
     Requests { name: "100 kB on a kept connection", bytes: 100 << 10, keeps_connections: true },
 ];
 
-/// `echo` is the target of the other steps, by which a new fleet proves its first link.
+/// `echo` is the target of the other steps. A new fleet uses it to verify its first link.
 pub(crate) fn measure(runtime: &Runtime, echo: SocketAddr, size: Size, report: &mut Report) -> Result<(), String> {
     let directory = tempfile::tempdir().map_err(|error| format!("no directory: {error}"))?;
     let Some((_nginx, target)) = nginx(directory.path())? else { return Ok(()) };
@@ -101,10 +101,10 @@ pub(crate) fn measure(runtime: &Runtime, echo: SocketAddr, size: Size, report: &
     Ok(())
 }
 
-/// Serves a file of each size, under its number of bytes. Nothing if it is not installed.
+/// Starts nginx with one file of each size, named after its byte count. Returns `None` if nginx is not installed.
 fn nginx(directory: &Path) -> Result<Option<(Process, SocketAddr)>, String> {
     let Some(found) = program("nginx")? else { return Ok(None) };
-    // Its worker is another user.
+    // The nginx worker runs as another user.
     fs::set_permissions(directory, fs::Permissions::from_mode(0o755)).map_err(|error| error.to_string())?;
     for Requests { bytes, .. } in LOADS {
         write(&directory.join(bytes.to_string()), &"x".repeat(bytes))?;
@@ -122,7 +122,7 @@ fn nginx(directory: &Path) -> Result<Option<(Process, SocketAddr)>, String> {
 }
 
 impl Requests {
-    /// Sends requests for so long, and returns their number.
+    /// Sends requests for `duration`, and returns their number.
     async fn send(self, to: SocketAddr, duration: Duration) -> io::Result<u64> {
         let client = || async move {
             let (began, mut count, mut kept) = (Instant::now(), 0, None);
@@ -140,7 +140,7 @@ impl Requests {
         (0..AT_A_TIME).map(|_| client()).collect::<JoinSet<io::Result<u64>>>().join_all().await.into_iter().sum()
     }
 
-    /// Reads one answer, and returns whether its connection takes another request.
+    /// Fetches one response, and returns whether the connection can take another request.
     async fn get(self, stream: &mut TcpStream, buffer: &mut [u8]) -> io::Result<bool> {
         let connection = if self.keeps_connections { "keep-alive" } else { "close" };
         let request = format!("GET /{} HTTP/1.1\r\nHost: localhost\r\nConnection: {connection}\r\n\r\n", self.bytes);

@@ -1,4 +1,4 @@
-//! The memory that a client's connection holds while it is idle.
+//! Measures the memory that an idle client connection uses.
 
 use std::{
     io::{self, Read, Write},
@@ -26,14 +26,14 @@ const CONNECTIONS: usize = 1_000;
 
 const GOAL_KIB: f64 = 20.0;
 
-/// The pause after so many new connections, so that a proxy that frees the buffers of idle ones uses them again.
+/// Pause after each batch of new connections, so that a proxy that frees idle connections' buffers can reuse them.
 const BATCH: usize = 50;
 const BATCH_PAUSE: Duration = Duration::from_millis(60);
 
 /// How long the connections are idle before they are measured.
 const REST: Duration = Duration::from_secs(2);
 
-/// Each with its protocol under TLS.
+/// The kinds of connection, each with its ALPN protocol if it uses TLS.
 const KINDS: [(&str, Option<&str>); 3] = [("http", None), ("https", Some("http/1.1")), ("h2", Some("h2"))];
 
 const HTTP1_REQUEST: &[u8] = b"GET /near HTTP/1.1\r\nHost: localhost\r\n\r\n";
@@ -85,7 +85,7 @@ pub(crate) fn measure(site: &ComparedSite, report: &mut Report) -> Result<(), St
     let (mut table, mut figures) = (Table::new(["KiB a connection", "HTTP/1.1", "with TLS", "HTTP/2"]), Map::new());
     let mut own = [0.0; 3];
     for tool in site.tools.iter().filter(|tool| tool.name != FAR) {
-        // All stay open, so that no kind finds the memory of another.
+        // All connections stay open, so that no kind reuses memory that another has freed.
         let (mut open, mut kib) = (Vec::new(), [0.0; 3]);
         for ((kind, protocol), kib) in KINDS.into_iter().zip(&mut kib) {
             let (tls, before) = (protocol.map(|protocol| tls_config(site, protocol)), own_bytes(&tool.pids));

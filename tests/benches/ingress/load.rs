@@ -11,7 +11,7 @@ use serde_json::{Map, json};
 
 use crate::tools::{ComparedSite, FAR, NEAR, NGINX, Tool};
 
-/// The CPU time that the ingress may take for a small answer, as a multiple of nginx's.
+/// The CPU time that the ingress may use for a small response, as a multiple of nginx's.
 const GOALS: [(&str, f64); 2] = [(NEAR, 1.5), (FAR, 3.5)];
 
 #[derive(Clone, Copy)]
@@ -21,7 +21,7 @@ struct Round {
     p99_ms: f64,
 }
 
-/// What a step is, the address that it asks for, and how. Small answers have 64 requests at a time.
+/// A step's description, URL and `h2load` flags. Steps with small responses have 64 concurrent requests.
 fn plan(step: &str, Tool { path, ports, .. }: &Tool) -> (&'static str, String, &'static str) {
     let url = |scheme, port, rest| format!("{scheme}://127.0.0.1:{port}{path}{rest}");
     match step {
@@ -35,14 +35,14 @@ fn plan(step: &str, Tool { path, ports, .. }: &Tool) -> (&'static str, String, &
 
 fn round(site: &ComparedSite, tool: &Tool, step: &str, seconds: u32) -> Result<Round, String> {
     let ((_, url, flags), log) = (plan(step, tool), site.hosts.path("h2load.log"));
-    // It would append.
+    // Truncate the log, because `h2load` appends to it.
     fs::write(&log, "").map_err(|error| error.to_string())?;
     let mut command = Command::new(&site.h2load);
     command.args(flags.split(' ')).args(["--duration", &seconds.to_string(), "--log-file"]).arg(&log).arg(&url);
     let before = exact_cpu_seconds(&tool.pids);
     let output = command.output().map_err(|error| format!("cannot run h2load: {error}"))?;
     let cpu = exact_cpu_seconds(&tool.pids) - before;
-    // A line has the request's beginning, its status, and its microseconds.
+    // Each line has the request's start time, its status, and its duration in microseconds.
     let lines = fs::read_to_string(&log).map_err(|error| error.to_string())?;
     let micros = |line: &str| line.split_once("\t200\t")?.1.parse::<f64>().ok();
     let said = String::from_utf8_lossy(&output.stdout);

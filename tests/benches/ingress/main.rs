@@ -1,18 +1,18 @@
-//! Compares the HTTP ingress with nginx and HAProxy, interleaved in one run on one machine. All three pass requests to
-//! the same web server over connections that they reuse, and have the same number of threads for that.
+//! Compares the HTTP ingress with nginx and HAProxy, interleaved in one run on one machine. All three proxy requests to
+//! the same web server over reused connections, with the same number of threads.
 //!
-//! `cargo bench --bench ingress` takes about nine minutes, and with `-- quick` three and a half. Arguments choose among
+//! `cargo bench --bench ingress` takes about nine minutes, or three and a half with `-- quick`. Arguments select among
 //! these steps:
 //!
-//! | step | what it measures |
+//! | Step | What it measures |
 //! |---|---|
-//! | `idle` | memory for a client's connection that has had one request |
-//! | `http`, `https`, `h2` | small answers over HTTP/1.1, over HTTP/1.1 with TLS, and over HTTP/2 with TLS |
-//! | `large` | answers of 16 MiB |
-//! | `slow` | memory for 200 and 2,000 visitors at 20 kB/s, and the speed of a fast one beside them |
-//! | `logged` | as `http`, with a line in a file for each request; no other step has an access log |
+//! | `idle` | Memory of a client connection that has served one request |
+//! | `http`, `https`, `h2` | Small responses over HTTP/1.1, HTTP/1.1 with TLS, and HTTP/2 with TLS |
+//! | `large` | Responses of 16 MiB |
+//! | `slow` | Memory for 200 and 2,000 clients at 20 kB/s, and the speed of a concurrent fast client |
+//! | `logged` | Like `http`, with an access log in a file; no other step has one |
 //!
-//! Results are medians over the rounds. For a replica on another node, the CPU time is that of both nodes and the relay.
+//! Results are medians over the rounds. For a replica on another node, the CPU time includes both nodes and the relay.
 
 mod idle;
 mod load;
@@ -25,7 +25,7 @@ use postroad_test_support::bench::{arguments, report::Report};
 
 use tools::ComparedSite;
 
-/// In this order: memory that a load has freed would hide that of idle connections.
+/// The order matters, because memory freed by an earlier load would hide the memory of idle connections.
 const STEPS: [&str; 7] = ["idle", "http", "https", "h2", "large", "slow", "logged"];
 
 fn main() -> ExitCode {

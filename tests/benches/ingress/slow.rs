@@ -1,4 +1,4 @@
-//! The memory that slow visitors take, and what a fast one gets beside them.
+//! Measures the memory that slow clients use, and the throughput of a concurrent fast client.
 
 use std::{
     io::{self, Read as _, Write as _},
@@ -22,19 +22,20 @@ use serde_json::json;
 
 use crate::tools::{ComparedSite, FAR, LARGE_BYTES, NGINX, Tool};
 
-/// The numbers of visitors, each with the MB that all nodes together may take beyond their memory at rest, and the options
-/// of nginx's listeners. With the usual 4 MB for each socket, the larger crowd would use up the kernel's memory for TCP.
+/// For each crowd: the number of clients, the MB that all nodes together may use above their idle memory, and the
+/// options for nginx's listeners. With the usual 4 MB per socket, the larger crowd would exhaust the kernel's TCP
+/// memory.
 const CROWDS: [(usize, f64, &str); 2] =
     [(200, 64.0, ""), (2_000, FLOW_BUDGET_BYTES as f64 / 1e6, "sndbuf=64k backlog=4096")];
 
-/// Each visitor reads this much at each interval: 20 kB/s.
+/// Each client reads this much per interval, which is 20 kB/s.
 const READ_BYTES: usize = 5_000;
 const READ_INTERVAL: Duration = Duration::from_millis(250);
 
 /// How long the memory is watched.
 const DURATION: Duration = Duration::from_secs(20);
 
-/// The downloads of the fast visitor.
+/// The number of downloads by the fast client.
 const DOWNLOADS: usize = 9;
 
 fn request(tool: &Tool) -> io::Result<TcpStream> {
@@ -44,7 +45,7 @@ fn request(tool: &Tool) -> io::Result<TcpStream> {
     Ok(tcp)
 }
 
-/// The MB/s of a visitor who reads as fast as possible.
+/// The throughput in MB/s of a client that reads as fast as possible.
 fn fast_rate(tool: &Tool) -> io::Result<f64> {
     let mut buffer = vec![0; LARGE_BYTES];
     let mut rates = Vec::new();
@@ -56,7 +57,7 @@ fn fast_rate(tool: &Tool) -> io::Result<f64> {
     Ok(median(&rates))
 }
 
-/// Fails if a visitor is refused or cut off.
+/// Fails if a client is rejected or disconnected.
 fn read_slowly(tool: &Tool, count: usize, is_over: &AtomicBool) -> io::Result<()> {
     let mut visitors = (0..count).map(|_| request(tool)).collect::<io::Result<Vec<_>>>()?;
     while !is_over.load(Ordering::Relaxed) {
@@ -69,7 +70,7 @@ fn read_slowly(tool: &Tool, count: usize, is_over: &AtomicBool) -> io::Result<()
     Ok(())
 }
 
-/// The most memory that the tool has beside a crowd, and the rate of a fast visitor then.
+/// The tool's peak memory while it serves a crowd of slow clients, and the throughput of a fast client at that time.
 fn beside_crowd(tool: &Tool, count: usize) -> io::Result<(u64, f64)> {
     let is_over = AtomicBool::new(false);
     thread::scope(|scope| {
@@ -91,7 +92,7 @@ pub(crate) fn measure(report: &mut Report) -> Result<(), String> {
     let maximum = getrlimit(Resource::Nofile).maximum;
     setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum }).map_err(|error| error.to_string())?;
     for (count, goal_mb, options) in CROWDS {
-        // New processes, since memory that an earlier load has freed would hide that of the visitors.
+        // Start new processes, because memory freed by an earlier load would hide the memory of the clients.
         let site = ComparedSite::listening_with(options)?;
         let mut table = Table::new(["", "MB beyond rest, at most", "MB/s of a fast visitor", "the same alone"]);
         let mut figures = Vec::new();

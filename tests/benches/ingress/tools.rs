@@ -1,4 +1,4 @@
-//! What is compared: nginx, HAProxy and a cluster, all in front of one web server.
+//! The proxies under comparison: nginx, HAProxy and a Postroad cluster, all in front of the same web server.
 
 use std::{
     fs,
@@ -24,20 +24,20 @@ const RELAY: usize = 0;
 const EDGE: usize = 1;
 const WEB: usize = 2;
 
-/// The size of a large answer.
+/// The size of a large response.
 pub(crate) const LARGE_BYTES: usize = 16 << 20;
 
-/// The web server's small answer.
+/// The web server's small response.
 pub(crate) const PAGE: &str = "Hello from the replica.";
 
 pub(crate) const NGINX: &str = "nginx";
 pub(crate) const NEAR: &str = "postroad, same host";
 pub(crate) const FAR: &str = "postroad, another node";
 
-/// One way to the web server.
+/// One proxy path to the web server.
 pub(crate) struct Tool {
     pub(crate) name: &'static str,
-    /// The beginning of its paths.
+    /// The prefix of its URL paths.
     pub(crate) path: &'static str,
     pub(crate) ports: Ports,
     pub(crate) pids: Vec<u32>,
@@ -47,7 +47,7 @@ pub(crate) struct Tool {
 pub(crate) struct Ports {
     pub(crate) plain: u16,
     pub(crate) tls: u16,
-    /// Without TLS, and with an access log.
+    /// The port that has an access log and no TLS.
     pub(crate) logged: u16,
 }
 
@@ -67,7 +67,7 @@ impl Ports {
     }
 }
 
-/// A node has a thread for packets for every two cores.
+/// A node has one packet thread for every two cores.
 fn threads() -> usize {
     std::thread::available_parallelism().map_or(1, usize::from).div_ceil(2)
 }
@@ -113,12 +113,12 @@ impl ComparedSite {
         Self::listening_with("")
     }
 
-    /// `options` are those of `listen`, for the web server and for nginx as a proxy.
+    /// `options` are the `listen` options for both the web server and the nginx proxy.
     pub(crate) fn listening_with(options: &str) -> Result<Self, String> {
         let h2load = program("h2load")?.ok_or("this bench needs h2load, of nghttp2-client")?;
         let (mut hosts, [near, far]) = (Hosts::new(3), [free_port(), free_port()]);
         let directory = hosts.path("").display().to_string();
-        // The workers of nginx are another user.
+        // The nginx workers run as another user.
         fs::set_permissions(&directory, fs::Permissions::from_mode(0o755)).map_err(|error| error.to_string())?;
         let made = rcgen::generate_simple_self_signed(["localhost".to_owned()]).map_err(|error| error.to_string())?;
         let pem = |of, bytes: &[u8]| format!("-----BEGIN {of}-----\n{}\n-----END {of}-----\n", BASE64.encode(bytes));
@@ -147,7 +147,8 @@ impl ComparedSite {
         hosts.configure(EDGE, &format!("{edge}'off'\n"));
         hosts.configure(WEB, "[workload]\nrun = 'on'\n");
         hosts.init_cluster();
-        // The web server is no child of a node, so that its CPU time is not counted. A replica only stands for it.
+        // The web server is not a child of a node, so that its CPU time is not counted. The replica is only a
+        // placeholder.
         write(&hosts.path("replica"), "#!/bin/sh\nexec sleep 3600\n", 0o755)?;
         for (host, node) in [(EDGE, "edge-1"), (WEB, "web-1")] {
             hosts.join_as(host, node, "node");
@@ -194,7 +195,7 @@ impl Drop for ComparedSite {
     }
 }
 
-/// With the headers that most configurations add. The ingress adds four more.
+/// Starts nginx with the headers that most configurations add. The ingress adds four more.
 fn nginx(hosts: &Hosts, server: u16, options: &str) -> Result<(&'static str, Ports, Process), String> {
     let (ports @ Ports { plain, tls, logged }, directory) = (Ports::free(), hosts.path("").display().to_string());
     let http = format!(
@@ -210,7 +211,7 @@ fn nginx(hosts: &Hosts, server: u16, options: &str) -> Result<(&'static str, Por
     Ok((NGINX, ports, start_nginx(hosts, NGINX, &http, plain)?))
 }
 
-/// Nothing if it is not installed.
+/// Returns `None` if HAProxy is not installed.
 fn haproxy(hosts: &Hosts, server: u16) -> Result<Option<(&'static str, Ports, Process)>, String> {
     let Some(found) = program("haproxy")? else { return Ok(None) };
     let ports @ Ports { plain, tls, logged } = Ports::free();

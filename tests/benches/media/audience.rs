@@ -20,12 +20,12 @@ use tokio::{
     task::JoinSet,
 };
 
-/// Viewers that join at once and share a socket. One socket for all would overflow with each object.
+/// The number of viewers that join together and share a socket. One socket for all would overflow on every object.
 const BATCH: usize = 25;
-/// Longer than a viewer tries to join, so that its reason is heard.
+/// Longer than a viewer's own join timeout, so that its error is reported.
 const WITHIN: Duration = Duration::from_secs(30);
 
-/// What is played to how many. A group is a second.
+/// The stream and the size of its audience. Each group lasts one second.
 #[derive(Clone, Copy, Serialize)]
 pub(crate) struct Load {
     pub(crate) viewers: usize,
@@ -44,7 +44,7 @@ impl Load {
     }
 }
 
-/// The clients. Objects are published only when it is asked to, so that bytes and CPU time belong together.
+/// The clients. Objects are published only on request, so that bytes and CPU time are measured over the same period.
 pub(crate) struct Audience {
     load: Load,
     track: Arc<Track>,
@@ -66,7 +66,7 @@ impl Audience {
         all.spawn("the publisher", async move { client::publish(&Dialer::default(), &to, &track).await });
         while all.viewers.len() < load.viewers {
             let dialer = Arc::new(Dialer::default());
-            // The first is alone, since it may have to wait for the publisher.
+            // The first viewer joins alone, because it may have to wait for the publisher.
             for _ in 0..all.viewers.len().clamp(1, BATCH).min(load.viewers - all.viewers.len()) {
                 let (viewer, dialer, server) = (Arc::new(Viewer::default()), Arc::clone(&dialer), server.clone());
                 all.viewers.push(Arc::clone(&viewer));
@@ -83,7 +83,7 @@ impl Audience {
         self.wait_for_bytes()
     }
 
-    /// Plays on through an accident, and returns each viewer's longest silence in seconds.
+    /// Keeps playing while `accident` happens, and returns each viewer's longest stall in seconds.
     pub(crate) fn silences(&mut self, accident: impl FnOnce()) -> Result<Vec<f64>, String> {
         self.publish(self.load.objects_per_second);
         for viewer in &self.viewers {

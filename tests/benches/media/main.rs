@@ -1,8 +1,9 @@
-//! Compares the media balancer with a real relay, moq-net's, that serves the same viewers by itself: HAProxy and nginx
-//! cannot end Media over QUIC. Then it kills the relay behind the balancer, and measures every viewer's silence.
+//! Compares the media balancer with a real relay (moq-net's) that serves the same viewers directly. HAProxy and nginx
+//! cannot terminate Media over QUIC. The benchmark then kills the relay behind the balancer, and measures how long each
+//! viewer stalls.
 //!
-//! `cargo bench --bench media` measures everything; arguments choose among `many` and `fast`, and `quick` takes a tenth
-//! of the viewers for a short time. Results are medians over the rounds, each of which has new processes.
+//! `cargo bench --bench media` measures everything. Arguments select among `many` and `fast`, and `quick` runs a tenth
+//! of the viewers for a short time. Results are medians over the rounds, and each round starts new processes.
 
 mod audience;
 mod round;
@@ -23,7 +24,7 @@ use serde_json::json;
 use audience::Load;
 use round::{Cost, Round};
 
-/// Speech and video, sized for two cores that carry the viewers, the relay and the balancer.
+/// Speech and video loads, sized for two cores that run the viewers, the relay and the balancer.
 const LOADS: [(&str, Load); 2] = [
     ("many", Load { viewers: 1_000, objects_per_second: 4, object_bytes: 1_000, seconds: 8 }),
     ("fast", Load { viewers: 100, objects_per_second: 25, object_bytes: 10_000, seconds: 8 }),

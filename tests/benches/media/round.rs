@@ -1,4 +1,4 @@
-//! One round: the load at a relay alone, then through the balancer, whose relay is killed in the end.
+//! Runs one round: the load directly against a relay, and then through the balancer, whose relay is finally killed.
 
 use std::{array, fs, path::Path, process::Command, time::Duration};
 
@@ -18,7 +18,7 @@ use crate::audience::{Audience, Load};
 
 const START_WITHIN: Duration = Duration::from_secs(30);
 
-/// What the load has cost a process. A byte counts once, when it reaches a viewer.
+/// The resources that the load used in one process. A byte is counted once, when it reaches a viewer.
 #[derive(Clone, Copy, Serialize)]
 pub(crate) struct Cost {
     pub(crate) cpu_seconds_per_gb: f64,
@@ -43,7 +43,7 @@ pub(crate) struct Round {
     pub(crate) relay_alone: Cost,
     pub(crate) relay_behind: Cost,
     pub(crate) balancer: Cost,
-    /// Of each viewer, in seconds; or why not all have gone on, which leaves the costs valid.
+    /// Each viewer's stall in seconds, or the reason why not all viewers resumed. The costs are valid in either case.
     pub(crate) silences: Result<Vec<f64>, String>,
 }
 
@@ -61,7 +61,7 @@ pub(crate) fn run(python: &Path, load: Load) -> Result<Round, String> {
     let failed = |when: &str, reason| format!("{when}: {reason}\n{}", process.said());
     let measured = costs(&client::server(listen, &fingerprint), load, [&in_use, &process]);
     let (mut audience, [relay_behind, balancer]) = measured.map_err(|reason| failed("through the balancer", reason))?;
-    // A relay that was taken for lost has handed its viewers on, and its death would be noticed by nobody.
+    // If the relay was wrongly considered lost, its viewers have already moved and would not notice the kill.
     if process.said().contains("WARN") {
         eprintln!("the balancer has warned before the kill, so this round is doubtful:\n{}", process.said());
     }
@@ -69,7 +69,7 @@ pub(crate) fn run(python: &Path, load: Load) -> Result<Round, String> {
     Ok(Round { relay_alone, relay_behind, balancer, silences })
 }
 
-/// Plays the load at a server, and measures these processes meanwhile.
+/// Plays the load against a server, and measures these processes in the meantime.
 fn costs<const N: usize>(
     server: &RelaySpec,
     load: Load,
@@ -79,7 +79,7 @@ fn costs<const N: usize>(
     let memory = || processes.map(|process| resident_bytes(&[process.pid()]) as f64);
     let (idle, empty) = (cpu(), memory());
     let mut audience = Audience::join(server, load)?;
-    // The balancer opens its standby sessions meanwhile, which belongs to the cost of joining.
+    // The balancer opens its standby sessions during this time, which counts towards the cost of joining.
     std::thread::sleep(Duration::from_secs(3));
     let joined = cpu();
     audience.play()?;

@@ -1,4 +1,4 @@
-//! What containers cost their clients and their hosts, on a bed of real engines.
+//! Measures the downtime and the host overhead of container workloads, using real engines.
 
 use std::{
     fs,
@@ -76,7 +76,7 @@ fn switches(bed: &EngineBed, site: ContainerSite, rounds: usize) {
     assert!(lost.is_empty(), "{lost:?}");
 }
 
-/// What a host receives for an image that only the other host has, and then for its next version.
+/// Measures the bytes that a host receives for an image that only the other host has, and then for its next version.
 fn transfers(bed: &EngineBed, site: ContainerSite, image: &Image) {
     let received =
         || bed.engine(BACKUP).run("grep eth0: /proc/net/dev").split_whitespace().nth(1).unwrap().parse::<usize>();
@@ -91,7 +91,7 @@ fn transfers(bed: &EngineBed, site: ContainerSite, image: &Image) {
     }
 }
 
-/// The memory of a host's node and keepers, without the pages of the program that they share.
+/// The memory of a host's node and keepers, excluding the shared pages of the binary.
 fn own_bytes(bed: &EngineBed, host: usize) -> usize {
     let inode = |path: String| fs::metadata(path).map(|file| file.ino()).ok();
     let node = bed.hosts.nodes[host].as_ref().expect("the node runs").id();

@@ -1,22 +1,28 @@
-//! How long the clients of a workload wait when the node that runs it dies, and when only the program does.
-//! It also measures what bad and good updates cost them.
+//! Measures how long a workload's clients wait when its node dies, and when only its program dies. Also measures how
+//! bad and good updates affect the clients.
 //!
-//! `cargo bench --bench workload` takes some 45 minutes. `-- quick` has a few kills and takes one minute, and
-//! `-- deploys` has only the updates. Goals: 9 s and 1 s, and a rollback within 5 s of the failed check.
+//! `cargo bench --bench workload` takes about 45 minutes. `-- quick` runs a few kills and takes one minute, and
+//! `-- deploys` runs only the updates. The goals are 9 s for a node, 1 s for a program, and a rollback within 5 s of
+//! the failed check.
 //!
-//! `-- project` has only the second part of `deploys`, with a Compose project on one host. It needs Docker, and takes
-//! some 20 minutes, or half with `quick`. Goals: no failed request, and no wait of more than 0.2 s in a good deploy.
+//! `-- project` runs only the second part of `deploys`, with a Compose project on one host. It needs Docker and takes
+//! about 20 minutes, or half that with `quick`. The goals are no failed request, and no wait above 0.2 s in a good
+//! deploy.
 //!
-//! `-- containers` has only containers, needs Docker, and takes some ten minutes, or half with `quick`. Goals: 10 s
-//! plus the container's start, and 2 s; no lost request in a switch; about the size of the new layers; and 5 MB a
-//! container.
+//! `-- containers` measures only containers. It needs Docker and takes about ten minutes, or half that with `quick`.
+//! The goals are:
 //!
-//! `-- data` has only copies, moves and backups of data, beside rsync over ssh and restic, and takes some 30 minutes. Its
-//! steps `first`, `later`, `pause`, `gap`, `files`, `earlier` and `backup` can be named after it, and `quick` tries them
-//! with a twentieth of the data.
+//! - Recovery takes 10 s plus the container's start time after a host dies, and 2 s after a container dies.
+//! - No request is lost in a switch.
+//! - An image transfer is about the size of the new layers.
+//! - Each container costs 5 MB of memory.
 //!
-//! `-- sites` has only a hundred small sites on three nodes: their cost at rest, `plan`, `apply`, and the death of a
-//! host. It needs busybox, takes some six minutes, and prints its goals.
+//! `-- data` measures only copies, moves and backups of data, compared with rsync over ssh and with restic. It takes
+//! about 30 minutes. You can add the steps `first`, `later`, `pause`, `gap`, `files`, `earlier` and `backup` after it,
+//! and `quick` runs them with a twentieth of the data.
+//!
+//! `-- sites` measures only a hundred small sites on three nodes: their idle overhead, `plan`, `apply`, and the loss of
+//! a host. It needs busybox, takes about six minutes, and prints its goals.
 
 mod containers;
 mod data;
@@ -42,7 +48,7 @@ const KILLS_QUICK: usize = 5;
 const CONTAINER_ROUNDS: usize = 8;
 const CONTAINER_ROUNDS_QUICK: usize = 2;
 
-/// The time from an accident to the first answer of the next replica.
+/// The time from a failure to the first response from the next replica.
 fn until_next(ingress: u16, before: u64) -> Duration {
     let began = Instant::now();
     while ask(ingress).is_none_or(|epoch| epoch <= before) {
@@ -51,7 +57,7 @@ fn until_next(ingress: u16, before: u64) -> Duration {
     began.elapsed()
 }
 
-/// The web server's process, without the keeper beside it.
+/// The web server's process, as opposed to its keeper.
 fn server_pid(program: &str) -> Option<Pid> {
     let runs = |pid: &i32| {
         let line = fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
@@ -81,7 +87,7 @@ fn report(what: &str, mut took: Vec<Duration>) {
     println!("{what}: {} times; median {:.2} s, 99 % {:.2} s, longest {:.2} s", took.len(), at(50), at(99), at(100));
 }
 
-/// Every kind of update at the default times, side by side.
+/// Runs every kind of update concurrently, with the default timing settings.
 fn updates() {
     let deploys = deploys::all("").expect("the hosts need networks of their own, and so the benchmark needs root");
     let row = |cells: [&str; 8]| {

@@ -1,5 +1,5 @@
-//! What the deploys of a Compose project on one host cost its visitors. Its web service needs 15 s to start, and runs
-//! beside PostgreSQL.
+//! Measures how deploys of a single-host Compose project affect its clients. The project has a web service that takes
+//! 15 s to start, and a PostgreSQL database.
 
 mod visitors;
 
@@ -19,13 +19,13 @@ use self::visitors::Visit;
 
 const WAIT_GOAL_SECONDS: f64 = 0.2;
 
-/// Both times are shorter than their defaults. The start period outlasts the first interval of a `healthcheck`.
+/// Both durations are shorter than their defaults. The start period outlasts the first interval of a `healthcheck`.
 const SETTINGS: &str = "--on ams-1 --port 80 --prove-after 10 --health-start-period 45";
 
-/// The requests go on for this long after the command, so that they also meet the end of the old container.
+/// Requests continue for this long after the command, so that they also cover the shutdown of the old container.
 const AFTERWARDS: Duration = Duration::from_secs(15);
 
-/// It stores the body of a POST, reads the table for a GET, and answers with its version.
+/// The application stores the body of a POST, reads the table for a GET, and responds with its version.
 const APPLICATION: &str = "import functools, psycopg2, time
 VERSION = open('/version', 'rb').read()
 time.sleep(86400 if VERSION == b'stuck' else 15)
@@ -55,7 +55,7 @@ if [ ! -e /data/PG_VERSION ]; then
 fi
 exec $as postgres -D /data -h '*' -k /tmp";
 
-/// It resolves `web` once, at its start.
+/// This nginx resolves `web` only once, on startup.
 const NGINX: &str = "daemon off;
 events {}
 http { access_log off; server { listen 80; location / { proxy_pass http://web; } } }
@@ -83,7 +83,7 @@ impl Layout {
     }
 }
 
-/// A deploy, and the state in which its rollout should end.
+/// A deploy, and the expected final state of its rollout.
 struct Change {
     name: &'static str,
     version: &'static str,
@@ -156,7 +156,7 @@ impl Shop<'_> {
         });
     }
 
-    /// Returns the state in which the rollout has ended, and what the visitors have seen.
+    /// Returns the final state of the rollout, and what the clients observed.
     fn deploy(&self, change: &Change) -> (String, Vec<Visit>) {
         let line = format!("workload set {} --compose {} --timeout 300", self.name, self.write(change.version));
         let (said, visits) = visitors::during(self.bed.hosts.networks(), &self.site(), || {
@@ -176,7 +176,7 @@ impl Shop<'_> {
     }
 }
 
-/// One host, which is the ingress and has all images.
+/// Starts one host that is the ingress and has all images.
 fn start_host(release: Release) -> Option<EngineBed> {
     programs::find(&["mmdebstrap"])?;
     compose_tool()?;
@@ -197,7 +197,7 @@ fn start_host(release: Release) -> Option<EngineBed> {
     Some(bed)
 }
 
-/// How often each method has failed in each way.
+/// Counts the failures by method and error.
 fn count_failures(visits: &[Visit]) -> BTreeMap<String, usize> {
     let mut failures: BTreeMap<String, usize> = BTreeMap::new();
     for visit in visits {
@@ -208,7 +208,7 @@ fn count_failures(visits: &[Visit]) -> BTreeMap<String, usize> {
     failures
 }
 
-/// Makes both deploys in each layout, and prints their table.
+/// Runs both deploys in each layout, and prints their table.
 fn measure(report: &mut Report, bed: &EngineBed, part: &str, title: &str, starts_first: bool) {
     let mut table = Table::new(["layout and deploy", "requests", "longest wait", "at", "failed", "rollout"]);
     let mut rows = Vec::new();
@@ -251,7 +251,7 @@ fn measure(report: &mut Report, bed: &EngineBed, part: &str, title: &str, starts
     }
 }
 
-/// A quick run has only the deploys that have goals.
+/// A quick run includes only the deploys that have goals.
 pub(crate) fn run(is_quick: bool) {
     let Some(bed) = start_host(Release::This) else { return };
     let mut report = Report::default();

@@ -1,5 +1,5 @@
-//! What a hundred small sites cost on three nodes that are control nodes and relays: at rest, in `plan` and `apply`,
-//! and when a host dies. Each figure stands beside that of a small fleet, because the goals are ratios.
+//! Measures a hundred small sites on three nodes that are both control nodes and relays: when idle, in `plan` and
+//! `apply`, and when a host dies. Each result is compared with a small fleet, because the goals are ratios.
 
 mod bed;
 mod processes;
@@ -20,12 +20,12 @@ use self::bed::SiteBed;
 
 const SITES: usize = 100;
 
-/// The default of `--prove-after`. Until then a replica is checked every second, and so it is not idle.
+/// The default of `--prove-after`. Until then a replica is checked every second, so it is not idle.
 const TRIAL: Duration = Duration::from_mins(1);
 
 pub(crate) fn run() {
     let mut report = Report::default();
-    // The small fleet has a cluster of its own, so that the large one begins with an empty log.
+    // The small fleet has its own cluster, so that the large one starts with an empty log.
     let mut bed = SiteBed::start();
     let ports = free_ports(SITES / 10);
     let single_applies = [0, 1, 2].map(|site| bed.apply(&bed.write_sites(site..=site, &ports)));
@@ -60,7 +60,7 @@ pub(crate) fn run() {
     report.finish();
 }
 
-/// Prints the seconds that few and many have taken, and their ratio beside its goal.
+/// Prints the times for the small and the large count, and compares their ratio with the goal.
 fn compare(report: &mut Report, what: &str, counts: [usize; 2], seconds: [f64; 2], ratio_max: f64) {
     let mut table = Table::new(["count", "seconds"]);
     for (count, seconds) in counts.iter().zip(seconds) {

@@ -1,4 +1,4 @@
-//! Steady GET and POST requests through the ingress of a bed's first host, with the time that each has waited.
+//! Sends a steady stream of GET and POST requests through the ingress of the first host, and records their latencies.
 
 use std::{
     io::{self, Read as _, Write as _},
@@ -10,22 +10,22 @@ use std::{
 
 use postroad_test_support::{hosts::PATIENCE, networks::Networks};
 
-/// A quarter of the longest wait that the goal allows, so that a gap of that length meets both methods.
+/// A quarter of the longest wait that the goal allows, so that an outage of that length hits both methods.
 const ASK_EVERY: Duration = Duration::from_millis(50);
 
 pub(super) struct Visit {
     pub(super) method: &'static str,
-    /// The time from the beginning of the requests to this one.
+    /// The time from the start of the load to this request.
     pub(super) began: Duration,
     pub(super) wait: Duration,
-    /// The body of a good answer, or what came instead.
+    /// The body of a successful response, or a description of the failure.
     pub(super) page: Result<String, String>,
 }
 
-/// Does something under requests for the name `site`. Returns its result, and the requests in their order.
+/// Runs `work` while sending requests for the host name `site`. Returns its result, and the requests in order.
 pub(super) fn during<T>(networks: Networks, site: &str, work: impl FnOnce() -> T) -> (T, Vec<Visit>) {
     let site = site.to_owned();
-    // The requests end when the sender is dropped, and so also after a panic.
+    // The requests stop when the sender is dropped, which also happens after a panic.
     let (sender, receiver) = mpsc::channel();
     let visitors = thread::spawn(move || networks.on(0, move || visit_steadily(&site, &receiver)));
     let result = work();
@@ -33,7 +33,7 @@ pub(super) fn during<T>(networks: Networks, site: &str, work: impl FnOnce() -> T
     (result, visitors.join().unwrap())
 }
 
-/// Each request has a thread, because visitors do not wait until those before them are answered.
+/// Each request has its own thread, because real clients do not wait for each other's responses.
 fn visit_steadily(site: &str, end: &Receiver<()>) -> Vec<Visit> {
     let start = Instant::now();
     let mut requests = Vec::new();

@@ -19,10 +19,10 @@ use super::processes::{self, HostProcesses};
 
 const PLAN_ROUNDS: usize = 5;
 
-/// Two reports of each node, and longer than a lease with fast failover lasts.
+/// Long enough for two reports from each node, and longer than a lease with fast failover.
 const SETTLE: Duration = Duration::from_secs(10);
 
-/// The hosts, whose nodes and replicas end when this is dropped.
+/// The hosts. Their nodes and replicas are stopped on drop.
 pub(super) struct SiteBed {
     hosts: Hosts,
     busybox: PathBuf,
@@ -45,7 +45,8 @@ impl SiteBed {
         Self { hosts, busybox }
     }
 
-    /// Writes the sites with these numbers into a new directory, and returns that. They prefer the hosts in turn.
+    /// Writes the files of these sites into a new directory, and returns its path. Preferred hosts are assigned
+    /// round-robin.
     pub(super) fn write_sites(&self, sites: impl Iterator<Item = usize>, ports: &[u16]) -> String {
         let www = self.hosts.path("www");
         let files = sites.map(|site| {
@@ -58,7 +59,7 @@ impl SiteBed {
         self.write_fleet("workloads", files)
     }
 
-    /// The same with a link for each port, from one host to the next.
+    /// Like [`Self::write_sites`], but writes one link per port, each from one host to the next.
     pub(super) fn write_links(&self, ports: &[u16]) -> String {
         let files = ports.iter().enumerate().map(|(link, port)| {
             let from = NAMES[link % NAMES.len()];
@@ -78,14 +79,14 @@ impl SiteBed {
         fleet.display().to_string()
     }
 
-    /// The seconds of an `apply`, which returns when all its workloads run.
+    /// The duration in seconds of an `apply`, which returns when all its workloads are running.
     pub(super) fn apply(&self, files: &str) -> f64 {
         let began = Instant::now();
         self.hosts.say(0, &format!("apply {files} --yes")).done();
         began.elapsed().as_secs_f64()
     }
 
-    /// The median seconds of a `plan` that finds so many changes.
+    /// The median duration in seconds of a `plan` that finds `changes` changes.
     pub(super) fn plan(&self, files: &str, changes: usize) -> f64 {
         let mut seconds = Vec::new();
         for _ in 0..PLAN_ROUNDS {
@@ -97,13 +98,13 @@ impl SiteBed {
         median(&seconds)
     }
 
-    /// Waits until this holds for every site, and then until the nodes have come to rest.
+    /// Waits until `holds` is true for every site, and then until the nodes are idle.
     pub(super) fn await_all(&self, holds: impl Fn(&Value) -> bool) {
         self.hosts.until(0, "workload list", |list| list["workloads"].as_array().unwrap().iter().all(&holds));
         sleep(SETTLE);
     }
 
-    /// The percent of a core that the three nodes use, and then that of their keepers.
+    /// The CPU usage of the three nodes, followed by that of their keepers, in percent of one core.
     pub(super) fn cpu_at_rest(&self) -> [f64; 6] {
         let [ams, fra, par] = [0, 1, 2].map(|host| self.processes(host));
         processes::cpu_percents(&[ams.node, fra.node, par.node, ams.keepers, fra.keepers, par.keepers])
@@ -113,7 +114,8 @@ impl SiteBed {
         HostProcesses::below(self.hosts.supervisor(host))
     }
 
-    /// Kills the host that has made the cluster and so leads it. Returns the seconds until all sites listen again.
+    /// Kills the host that created the cluster and is therefore its leader. Returns the seconds until all sites listen
+    /// again.
     pub(super) fn fail_over(&mut self, ports: &[u16]) -> f64 {
         self.await_all(can_fail_over);
         assert_eq!(self.processes(0).replicas.len(), ports.len().div_ceil(3), "the host runs a third of the sites");
@@ -127,7 +129,8 @@ impl SiteBed {
         });
         let seconds = began.elapsed().as_secs_f64();
 
-        // The node removes the cgroups of its killed keepers, and a replica that has lost its lease ends meanwhile.
+        // The restarted node removes the cgroups of its killed keepers. Any replica that has lost its lease stops
+        // meanwhile.
         self.hosts.start(0);
         self.await_all(can_fail_over);
         let running = [1, 2].map(|host| self.processes(host).replicas).concat();
@@ -135,7 +138,7 @@ impl SiteBed {
         seconds
     }
 
-    /// Kills a host's node, and ends its keepers and replicas by this signal.
+    /// Kills a host's node, and sends `signal` to its keepers and replicas.
     fn end_host(&mut self, host: usize, signal: Signal) {
         let handles = self.processes(host).open_sites();
         self.hosts.signal(host, Signal::KILL);

@@ -1,4 +1,4 @@
-//! The processes of a host, found by descent from its supervisor, and their CPU time.
+//! Finds the processes of a host among the descendants of its supervisor, and measures their CPU time.
 
 use std::{
     collections::BTreeMap,
@@ -20,7 +20,7 @@ const MEASURE_FOR: Duration = Duration::from_secs(30);
 pub(super) struct HostProcesses {
     /// The supervisor and its worker.
     pub(super) node: Vec<Pid>,
-    /// Each keeper, and the first process that stands between it and its replica.
+    /// Each keeper, and the first process between it and its replica.
     pub(super) keepers: Vec<Pid>,
     pub(super) replicas: Vec<Pid>,
 }
@@ -34,14 +34,14 @@ impl HostProcesses {
         Self { node: [vec![supervisor], workers].concat(), keepers: [keepers, first_processes].concat(), replicas }
     }
 
-    /// Handles of the keepers and replicas. Unlike an id, a handle never comes to mean another process.
+    /// Opens pidfds for the keepers and replicas. Unlike a pid, a pidfd can never refer to another process.
     pub(super) fn open_sites(&self) -> Vec<OwnedFd> {
         let all = self.keepers.iter().chain(&self.replicas);
         all.filter_map(|pid| pidfd_open(*pid, PidfdFlags::empty()).ok()).collect()
     }
 }
 
-/// Signals the processes and waits for their end. Those that take too long are killed.
+/// Signals the processes and waits for them to exit. Those that take too long are killed.
 pub(super) fn end(handles: &[OwnedFd], signal: Signal) {
     for handle in handles {
         let _ = pidfd_send_signal(handle, signal);
@@ -54,10 +54,10 @@ pub(super) fn end(handles: &[OwnedFd], signal: Signal) {
     }
 }
 
-/// The percent of one core that each group of processes uses, all in the same seconds.
+/// The CPU usage of each group of processes in percent of one core, all measured over the same period.
 ///
-/// A thread that ends takes its `schedstat` along, and a worker's threads for blocking calls end after ten idle
-/// seconds. So the threads are read every second, and each counts with its last reading.
+/// A thread's `schedstat` disappears when it exits, and a worker's blocking threads exit after ten idle seconds. The
+/// threads are therefore read every second, and each thread's last reading is used.
 pub(super) fn cpu_percents<const N: usize>(groups: &[Vec<Pid>; N]) -> [f64; N] {
     let mut readings: BTreeMap<PathBuf, (usize, u64)> = BTreeMap::new();
     let mut read_nanoseconds = || {
