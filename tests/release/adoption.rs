@@ -1,4 +1,4 @@
-//! What is read of running containers and projects, and what real engines make of it again.
+//! Tests how running containers and projects are inspected for adoption, and how real engines recreate them from that.
 
 use std::{
     collections::BTreeMap,
@@ -73,7 +73,7 @@ fn block<T>(future: impl Future<Output = T>) -> T {
     tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(future)
 }
 
-/// Repeats a call, as a node does, while the engine of a busy machine answers too late.
+/// Retries a call, as a node does, while the engine times out on a busy machine.
 fn answered<T>(call: impl Fn() -> Result<T, EngineError>) -> Result<T, EngineError> {
     let deadline = Instant::now() + 4 * PATIENCE;
     loop {
@@ -153,7 +153,7 @@ fn a_clone_keeps_what_was_set_and_takes_the_new_images_defaults() {
     let stuck = look(home, "stuck").unwrap();
     assert!(lines(&stuck.obstacles).contains("without --rm") && stuck.obstacles.len() == 1, "{stuck:?}");
     assert_eq!(stuck.mounted.mounts.len(), 2, "{stuck:?}");
-    // The docker command of today cannot give an older engine a MAC address.
+    // The current docker CLI cannot pass a MAC address to an older engine.
     let fixed = json!({ "Image": "web:1", "MacAddress": "02:00:00:00:00:07" });
     assert_eq!(home.api("POST", "/containers/create?name=fixed", &fixed).0, 201);
     home.run("docker start fixed");
@@ -264,7 +264,7 @@ fn a_running_project_is_compared_with_its_files() {
     assert!(lines(&look(engine, "shop").unwrap().obstacles).contains("which this node cannot find"));
 }
 
-// The file stays as it is, with its fixed name and its published port.
+// The Compose file is used unchanged, with its fixed container name and its published port.
 #[test]
 fn an_adopted_project_runs_elsewhere_without_its_files() {
     let (Some(_), Some(bed)) = (compose_tool(), EngineBed::fleet()) else { return };

@@ -1,4 +1,4 @@
-//! The database balancer with as many open connections as a large fleet of applications has.
+//! Tests the database balancer with as many open connections as a large fleet of applications has.
 
 use std::{
     fs,
@@ -16,17 +16,17 @@ use postroad_test_support::{
 };
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
-/// Half of them go to each port and each database server, so that loopback has enough ports for every destination.
+/// Half of the connections go to each port and database server, so that loopback has enough ports for each destination.
 const CONNECTIONS: u64 = 20_000;
 
-/// The descriptors that this process and the balancer need for other things than connections and pipes.
+/// The file descriptors that this process and the balancer need in addition to connections and pipes.
 const SPARE_DESCRIPTORS: u64 = 400;
 
-/// The timeout is long, since a probe that a busy machine delays would close the write connections.
+/// The probe timeout is long, because a probe that is delayed on a busy machine would close the write connections.
 const MONITOR: &str =
     "user = \"monitor\"\npassword = \"watching\"\ntls = \"disabled\"\nperiod_ms = 300\ntimeout_ms = 30000";
 
-/// How many connections the hard limit of descriptors allows. Each takes two in the balancer, and two in this process.
+/// How many connections the hard file descriptor limit allows. Each takes two in the balancer and two in this process.
 fn connections_allowed() -> u64 {
     let Some(limit) = getrlimit(Resource::Nofile).maximum else { return CONNECTIONS };
     let for_pipes = limit / 16;
@@ -55,7 +55,7 @@ fn twenty_thousand_connections_need_no_threads_and_outlast_a_new_list() {
     if count < CONNECTIONS {
         skip::note(format!("the hard limit of file descriptors allows only {count} of its {CONNECTIONS} connections"));
     }
-    // In a process and a network of its own, it takes neither descriptors nor ports from other tests.
+    // Use a separate process and network, so that this test takes no descriptors or ports from other tests.
     if !namespace::enter() {
         return;
     }
@@ -86,7 +86,7 @@ fn twenty_thousand_connections_need_no_threads_and_outlast_a_new_list() {
     let threads = count_threads(balancer.pid());
     assert!(threads < threads_before + 20, "{threads_before} threads have become {threads}");
 
-    // The replica that has the read connections leaves the list, and another one joins it.
+    // Remove the replica that has the read connections from the list, and add another one.
     balancer.relist(&[primary.line(), new_replica.line()].concat());
     balancer.settle("n1", &["n3"]);
     for (number, (client, server)) in connections.iter().enumerate() {

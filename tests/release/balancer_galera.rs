@@ -1,4 +1,4 @@
-//! The database balancer before three nodes of MariaDB with Galera, which share one `server_id`.
+//! Tests the database balancer in front of three MariaDB nodes with Galera, which share one `server_id`.
 
 use std::path::Path;
 
@@ -13,7 +13,8 @@ use postroad_test_support::{
 
 const PROVIDER: &str = "/usr/lib/galera/libgalera_smm.so";
 
-/// Starts a node and waits until it is synced. Each has three of `ports`: for the group, and for both kinds of transfer.
+/// Starts a node and waits until it is synced. Each node uses three of `ports`: one for group communication, and one
+/// each for incremental and snapshot state transfers.
 fn join(cluster: &mut Mariadb, ports: &[u16], node: usize) {
     let [group, increments, snapshots] = [0, 1, 2].map(|which| ports[3 * node + which]);
     let first = if node == 0 { String::new() } else { format!("127.0.0.1:{}", ports[0]) };
@@ -30,7 +31,7 @@ fn join(cluster: &mut Mariadb, ports: &[u16], node: usize) {
     ];
     let usual =
         ["--wsrep-on=1", "--binlog-format=ROW", "--skip-log-bin", "--server-id=1", "--read-only=0", "--skip-ssl"];
-    // With it, a node that is cut off fails every SELECT.
+    // With causal reads, every SELECT fails on a node that is cut off.
     let causal_reads = ["--wsrep-sync-wait=1"];
     cluster.launch(node, &options.iter().map(String::as_str).chain(usual).chain(causal_reads).collect::<Vec<_>>());
     let state = "SHOW STATUS LIKE 'wsrep_local_state_comment'";
@@ -73,12 +74,12 @@ fn one_synced_node_of_galera_gets_the_writes_of_every_balancer() {
     writes_go_to(0, &["2", "3"]);
     cluster.stop(0);
     writes_go_to(1, &["3"]);
-    // The one that is cut off has no majority.
+    // The weight ensures that the node that is cut off loses quorum.
     cluster.ask(2, "SET GLOBAL wsrep_provider_options = 'pc.weight=2'");
     cluster.ask(1, "SET GLOBAL wsrep_provider_options = 'gmcast.isolate=1'");
     until("a majority of one", || cluster.ask(2, "SHOW STATUS LIKE 'wsrep_cluster_size'").ends_with('1').then_some(()));
     writes_go_to(2, &[]);
-    // A donor keeps the writes when no synced node is left.
+    // A donor keeps receiving the writes if no synced node is left.
     cluster.ask(2, "SET GLOBAL wsrep_desync = ON");
     for balancer in &balancers {
         balancer.reported("3", "no_reads", "Donor/Desynced");

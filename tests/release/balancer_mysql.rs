@@ -1,5 +1,5 @@
-//! The database balancer before real MySQL, with its defaults and the documented rights. `POSTROAD_MYSQL` names the
-//! directory that has `bin/mysqld`.
+//! Tests the database balancer in front of real MySQL, with its default settings and the documented privileges.
+//! `POSTROAD_MYSQL` points to the directory that contains `bin/mysqld`.
 
 use std::{
     env, fs,
@@ -14,7 +14,7 @@ use postroad_test_support::{
     skip::skip,
 };
 
-/// A server; it is killed when this is dropped.
+/// A MySQL server. It is killed on drop.
 struct Server {
     programs: PathBuf,
     directory: tempfile::TempDir,
@@ -28,7 +28,7 @@ impl Server {
         let server = || {
             let mut server = Command::new(programs.join("mysqld"));
             server.arg("--no-defaults").arg(format!("--datadir={}", directory.path().join("data").display()));
-            // Only root needs the name; for others it is a warning.
+            // Only root needs `--user`. For other users it just causes a warning.
             server.args(["--user=root", "--innodb-buffer-pool-size=16M"]).stdin(Stdio::null());
             server
         };
@@ -92,7 +92,7 @@ fn mysql_works_with_the_documented_rights_or_the_missing_setting_is_named() {
     let ca = format!("tls_ca = \"{}\"", primary.directory.path().join("data/ca.pem").display());
     for tls in ["", "tls = \"disabled\"", &ca] {
         start(tls, "").reported("1", "probe_error", "set [routing] proxy_protocol = false");
-        // The first login of an account takes another way than those after it.
+        // An account's first login uses a different authentication path than later logins.
         primary.ask("FLUSH PRIVILEGES");
         let balancer = start(tls, "proxy_protocol = false");
         until("a primary", || balancer.primary());
@@ -109,7 +109,7 @@ fn mysql_works_with_the_documented_rights_or_the_missing_setting_is_named() {
     balancer.settle("1", &["2"]);
     assert_eq!([balancer.rw, balancer.ro].map(|port| primary.ask_at(port, "SELECT @@server_id")), ["1", "2"]);
 
-    // Transactions of another source do not hide that the replica has stopped applying those of the primary.
+    // Transactions from another source must not hide that the replica has stopped applying the primary's transactions.
     replica.ask("SET GLOBAL gtid_purged = '+3e11fa47-71ca-11e1-9e33-c80aa9429562:1-5000'; STOP REPLICA SQL_THREAD");
     primary.ask("CREATE DATABASE shop");
     balancer.reported("2", "no_reads", "behind");
@@ -124,7 +124,7 @@ fn mysql_works_with_the_documented_rights_or_the_missing_setting_is_named() {
         until("a new login", || balancer.node("1")["probe_error"].is_null().then_some(()));
     }
 
-    // Offline mode lets administrators in, and the monitor may be one.
+    // Offline mode still admits administrators, and the monitor may be one.
     for grant in ["PROCESS", "CONNECTION_ADMIN"] {
         primary.ask(&format!("GRANT {grant} ON *.* TO {account}"));
         until("the grant's arrival", || replica.ask(&format!("SHOW GRANTS FOR {account}")).find(grant));

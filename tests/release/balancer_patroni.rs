@@ -1,4 +1,4 @@
-//! The database balancer before a Patroni whose REST API has TLS from a private authority.
+//! Tests the database balancer in front of Patroni, whose REST API uses TLS with a private CA.
 
 use postroad_test_support::{
     balancer::{Balancer, make_manual_certificates},

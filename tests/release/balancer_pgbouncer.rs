@@ -1,4 +1,5 @@
-//! The database balancer before real `PgBouncer`: a pool that is full, paused or closed, and one without a server.
+//! Tests the database balancer in front of real `PgBouncer`, with pools that are full, paused, closed or have no
+//! server.
 
 use std::{
     fs,
@@ -14,7 +15,7 @@ use postroad_test_support::{
     servers::{APPLICATION_PASSWORD, MONITOR_PASSWORD, until},
 };
 
-/// A pooler before one node, with two connections to it for all accounts; it is killed when this is dropped.
+/// A pooler in front of one node, with two server connections shared by all accounts. It is killed on drop.
 struct Pooler {
     port: u16,
     process: Child,
@@ -106,7 +107,7 @@ fn a_pooler_that_holds_or_refuses_sessions_is_alive_unless_it_has_no_server() {
         for node in ["db-1", "db-2"] {
             balancer.reported(node, "probe_error", named);
         }
-        // Longer than any evidence counts.
+        // Wait until all earlier probe results have expired.
         std::thread::sleep(std::time::Duration::from_secs(6));
         balancer.settle("db-1", &[]);
         let clients = String::from_utf8(psql(poolers[0].port, "pgbouncer", "SHOW CLIENTS").stdout).unwrap();
@@ -123,7 +124,7 @@ fn a_pooler_that_holds_or_refuses_sessions_is_alive_unless_it_has_no_server() {
     balancer.settle("db-2", &[]);
 }
 
-// The probe's older connection still gets answers.
+// The probe's existing connection still gets responses.
 #[test]
 fn a_standby_whose_database_takes_no_sessions_gets_no_reads() {
     let Some(cluster) = PostgresCluster::start(1, false) else { return };

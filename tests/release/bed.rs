@@ -1,11 +1,11 @@
-//! The test bed for containers does what the other tests rely on.
+//! Tests the container test environment itself, for the behavior that the other tests rely on.
 
 use std::{fs, panic, path::PathBuf};
 
 use postroad_test_support::engines::{EngineBed, image::Image};
 use rustix::process::{Pid, test_kill_process};
 
-/// With `POSTROAD_KEEP_BED` this is the cluster for a trial by hand.
+/// With `POSTROAD_KEEP_BED`, this test leaves a cluster running for manual experiments.
 #[test]
 fn a_fleet_has_an_engine_on_each_host() {
     let Some(bed) = EngineBed::fleet() else { return };

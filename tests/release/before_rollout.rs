@@ -1,4 +1,4 @@
-//! The command before a rollout as a one-off container on real engines.
+//! Tests the command that runs before a rollout as a one-off container on real engines.
 
 use std::fs;
 
@@ -9,7 +9,7 @@ use postroad_test_support::{
 use rustix::process::Signal;
 use serde_json::Value;
 
-/// It says what it can reach, and then does what the workload's variable `THEN` asks for.
+/// The command prints what it can reach, and then acts according to the workload's `THEN` variable.
 const MIGRATE: &str = r#"#!/bin/sh
 echo "page $(cat /www/index.html), db $(wget -qO- http://db/), alias $(wget -qO- http://database/), epoch $POSTROAD_EPOCH"
 echo "key $(cat /run/secrets/key)"
@@ -63,7 +63,7 @@ fn a_migration_reaches_the_running_database_and_leaves_nothing_behind() {
     site.serves(&bed, "one");
     let original = site.original(&bed)["State"].clone();
 
-    // Beside the original, on its networks.
+    // The command runs alongside the original, on the original's networks.
     fs::write(&file, PROJECT.replace("IMAGE", "web:2")).unwrap();
     let update = format!("--compose {} --timeout 200", file.display());
     let failed = site.say(&bed, "set", &format!("{update} --env THEN=fail"));
@@ -77,7 +77,7 @@ fn a_migration_reaches_the_running_database_and_leaves_nothing_behind() {
     site.say(&bed, "set", &update).done();
     site.serves(&bed, "two");
 
-    // An operator's command, beside a clone and an original.
+    // An operator's command runs alongside a clone and an original.
     let script = "cat - /data/history; wget -qO- http://db/; exit 7";
     let mut run = bed.hosts.command(FRONT, &["workload", "run", "shop", "-i", "--", "sh", "-c", script]);
     let ran = run.stdin(fs::File::open(bed.hosts.path("shop/key.txt")).unwrap()).output().unwrap();
@@ -85,7 +85,7 @@ fn a_migration_reaches_the_running_database_and_leaves_nothing_behind() {
     assert_eq!((ran.status.code(), String::from_utf8_lossy(&ran.stdout)), (Some(7), expected.into()), "{ran:?}");
     bed.eventually("the one-off is removed", || one_offs(&bed, site).is_empty());
 
-    // While the node crashes.
+    // The node crashes while the command is running.
     let epoch = site.epoch(&bed).unwrap();
     site.say(&bed, "set", "--env THEN=wait --detach").done();
     has_logged(&bed, site, &format!("page two, db rows, alias rows, epoch {epoch}"));
@@ -105,7 +105,7 @@ fn a_migration_reaches_the_running_database_and_leaves_nothing_behind() {
     bed.eventually("the replica has gone on", || site.epoch(&bed) == Some(epoch));
     assert!(has_migrated(&bed), "the volume is kept");
 
-    // Before the first start of a project's main service, which cannot do without it.
+    // The command runs before the first start of a project's main service, which depends on it.
     let web = "image: 'web:1', command: \"sh -c 'test -e /data/history && httpd -f -h /www'\", restart: 'no'";
     let services = format!("web: {{ {web}, volumes: [/data], depends_on: [db] }}, db: {{ image: 'db:1' }}");
     fs::write(&file, format!("services: {{ {services} }}")).unwrap();
@@ -113,7 +113,7 @@ fn a_migration_reaches_the_running_database_and_leaves_nothing_behind() {
     bed.hosts.say(FRONT, &format!("workload add blog --compose {} {flags}", file.display())).done();
     assert!(bed.hosts.say(FRONT, "workload logs blog").text.contains("page one, db rows"));
 
-    // Before the first replica of a single container.
+    // The command runs before the first replica of a single container.
     let absent = single.say(&bed, "add", &format!("--image web:1 {} --before-rollout absent", single.placement()));
     assert!(absent.exit == 5 && absent.text.contains("could not start"), "{}", absent.text);
     single.say(&bed, "set", "--before-rollout migrate").done();

@@ -1,4 +1,4 @@
-//! Certificates by ACME over time: renewals, an authority that is away, a wrong DNS record, and a leader that dies.
+//! Tests ACME certificates over time: renewals, a CA outage, a wrong DNS record, and a leader that dies.
 
 use std::{
     fs::{self, Permissions},
@@ -17,10 +17,10 @@ use serde_json::Value;
 
 const SHOP: &str = "shop.test";
 
-/// Longer than an order blocks the next one, with the pause after it.
+/// Longer than the time for which one order blocks the next, including the backoff after it.
 const PATIENCE: Duration = Duration::from_mins(4);
 
-/// Waits until a host says what is wanted of a name.
+/// Waits until a host's entry for `name` satisfies `wanted`.
 #[track_caller]
 fn until(site: &AcmeSite, host: usize, name: &str, wanted: impl Fn(&Value) -> bool) -> Value {
     let deadline = Instant::now() + PATIENCE;
@@ -35,7 +35,7 @@ fn until(site: &AcmeSite, host: usize, name: &str, wanted: impl Fn(&Value) -> bo
     }
 }
 
-/// Waits until all nodes of the shop show a later certificate than `before`, and checks it as a client does.
+/// Waits until all of the shop's nodes present a newer certificate than `before`, and verifies it as a client would.
 #[track_caller]
 fn next_certificate(site: &AcmeSite, host: usize, before: &Value) -> Value {
     let is_later = |shop: &Value| shop["expires"].as_u64() > before["expires"].as_u64();
@@ -43,12 +43,12 @@ fn next_certificate(site: &AcmeSite, host: usize, before: &Value) -> Value {
     eventually("a client accepts the certificate", || {
         (site.status(1, SHOP, "roots.pem").as_deref() == Ok("200")).then_some(())
     });
-    // Certificates end on whole seconds, and the next one must be told from this one.
+    // Expiry times are in whole seconds, and the next certificate must be distinguishable from this one.
     sleep(Duration::from_secs(1));
     shop
 }
 
-/// Has the control node write its alerts to a file, and returns the path.
+/// Makes the control node write its alerts to a file, and returns the path.
 fn record_alerts(site: &AcmeSite) -> PathBuf {
     let (program, sent) = (site.hosts.path("notify"), site.hosts.path("notified"));
     fs::write(&program, format!("#!/bin/sh\nread -r json\necho \"$json\" >> {}\n", sent.display())).unwrap();
@@ -75,7 +75,7 @@ fn certificates_are_renewed_through_either_node_and_outlast_an_absent_authority(
     eventually("fra-1 has logged its answer", || has_answered(&site, 1).then_some(()));
     site.resolve(SHOP, 2);
     shop = next_certificate(&site, 0, &shop);
-    // On a slow machine, that order may be older than the new DNS record.
+    // On a slow machine, that order may have started before the DNS record changed.
     if !has_answered(&site, 2) {
         next_certificate(&site, 0, &shop);
     }
@@ -92,7 +92,7 @@ fn certificates_are_renewed_through_either_node_and_outlast_an_absent_authority(
     site.start_authority();
     let renewed = next_certificate(&site, 0, &failed);
     assert!(renewed["failures"] == 0 && renewed["last_error"].is_null(), "{renewed}");
-    // A renewal is due after half of the lifetime, however many nodes serve the name.
+    // A renewal is due after half of the lifetime, regardless of how many nodes serve the name.
     let (log, seconds) = (site.authority_log(), began.elapsed().as_secs());
     assert!(log.matches("Issued certificate").count() as u64 <= 1 + seconds / 20, "in {seconds} s: {log}");
 }

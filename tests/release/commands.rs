@@ -1,4 +1,4 @@
-//! The commands of this release against nodes of earlier ones, and theirs against nodes of this one.
+//! Runs this release's commands against nodes of earlier releases, and their commands against nodes of this release.
 
 use std::{env, fs, path::Path};
 
@@ -7,10 +7,10 @@ use postroad_test_support::{
     tour::{Program, Tour, http::Recorded, script},
 };
 
-/// The commands of the first release that read a name which has another meaning since: `health`, and a recording's `noun`.
+/// The first release's commands that read a field whose meaning has since changed: `health`, and a recording's `noun`.
 const LOST: [&str; 3] = ["status", "diagnose", "actor node/control --save {dir}/recording.json"];
 
-/// The programs `postroad-COMMIT` in the directory of `POSTROAD_RELEASES`, each with its commit.
+/// The `postroad-COMMIT` binaries in the directory `POSTROAD_RELEASES`, each with its commit.
 fn releases() -> Vec<(String, Program)> {
     let Some(directory) = env::var_os("POSTROAD_RELEASES") else {
         skip("POSTROAD_RELEASES names no directory with earlier releases");

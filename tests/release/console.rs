@@ -1,5 +1,5 @@
-//! An operator's day in the console, in Chromium, on hosts with real engines. It leaves pictures of the pages in
-//! `tmp/console` of the build's directory.
+//! Runs a typical operator session in the console, using Chromium and hosts with real engines. It saves screenshots of
+//! the pages to `tmp/console` in the build directory.
 
 use std::{
     fs, io,
@@ -28,17 +28,17 @@ const HOME: usize = 1;
 const AWAY: usize = 2;
 const NEW_RELAY: usize = 3;
 
-/// Where the control node serves its console by default, in its own network.
+/// The control node's default console address, in its own network.
 const CONSOLE: &str = "127.0.0.1:9440";
 
 const PROJECT: &str = "services:\n  web: { image: 'web:1', restart: always }\n";
 
-/// With `BROKEN` it still serves, so that no automatic rollback comes before the operator's.
+/// With `BROKEN` the server keeps serving, so that no automatic rollback happens before the operator's.
 const SERVER: &str = r#"echo "serving as epoch $POSTROAD_EPOCH"
 [ -z "$BROKEN" ] || printf 'Traceback (most recent call last):\n  File "shop.py", line 7, in <module>\nKeyError: price\n' >&2
 trap 'exit 0' TERM; httpd -f -p 80 -h /www & wait $!"#;
 
-/// Three nodes with engines, of which fra-1 runs the project `shop`, and a host that has not joined.
+/// Three nodes with engines, and a host that has not joined. fra-1 runs the project `shop`.
 fn bed() -> Option<EngineBed> {
     compose_tool()?;
     let mut setups = vec![Setup::default(); NEW_RELAY];
@@ -57,7 +57,7 @@ fn bed() -> Option<EngineBed> {
     Some(bed)
 }
 
-/// Passes a port of this machine on to the console, and returns its address. A browser in the host's own network would
+/// Forwards a port of this machine to the console, and returns its address. A browser in the host's own network would
 /// drop its requests whenever the engine adds an interface there.
 fn forward_console(networks: Networks) -> String {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
@@ -92,7 +92,7 @@ fn await_running_on(bed: &EngineBed, node: &str) {
     });
 }
 
-/// Waits until the overview has the shop in the row of this node.
+/// Waits until the overview shows the shop in this node's row.
 #[track_caller]
 fn await_shown_on(operator: &mut Operator, node: &str) {
     operator.until(&format!(
@@ -136,7 +136,7 @@ fn adopt(operator: &mut Operator, bed: &EngineBed) {
     operator.press("check");
     let checked = operator.succeeded();
     assert!(checked.contains("--project shop --service web --port 80"), "{checked}");
-    // No host of this bed is an ingress.
+    // No host in this environment is an ingress.
     let refused = bed.hosts.say(0, "workload check shop --service web --port 80 --url http://shop.test");
     assert_eq!(
         (refused.exit, &refused.json["data"]["found"][0]["code"]),
@@ -166,7 +166,7 @@ fn add_second_node(operator: &mut Operator, bed: &EngineBed) {
     operator.press("run");
     operator.finish();
     assert_eq!(shop(bed)["spec"]["on"], json!(["fra-1", "par-1"]));
-    // Only a proven revision can be returned to.
+    // A rollback requires a proven revision.
     bed.hosts.say(0, "workload wait shop").done();
     bed.eventually("par-1 is prepared", || {
         let status = shop(bed)["status"].clone();

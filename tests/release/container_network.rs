@@ -1,4 +1,4 @@
-//! Containers reach links by name and are reached without a published port, on real engines.
+//! Tests on real engines that containers can reach links by name, and can be reached without a published port.
 
 use postroad_test_support::{
     engines::{EngineBed, image::Image},
@@ -7,21 +7,21 @@ use postroad_test_support::{
 use rustix::process::Signal;
 use serde_json::Value;
 
-/// Its very first action is a request to the link `db`. It has a second port, 7000.
+/// This server's very first action is a request to the link `db`. It also listens on a second port, 7000.
 const WEB: &str = "trap 'exit 0' TERM; timeout 20 wget -q -O /www/first http://db:5432/ || echo failed >/www/first; \
                    httpd -p 7000 -h /www; httpd -f -p 80 -h /www & wait $!";
 
-/// It listens only on the address of its host name, as some frameworks do.
+/// This server listens only on the address of its host name, as some frameworks do.
 const API: &str = "trap 'exit 0' TERM; httpd -f -p $(hostname -i):80 -h /www & wait $!";
 
-/// A program cannot be held back until its links are open, so an overloaded machine may lose that race now and then.
+/// A program cannot be held back until its links are open, so an overloaded machine may occasionally lose that race.
 const STARTS_MAX: usize = 6;
 
 const DB: &str = "http://db:5432/";
 
 const WGET: &str = "busybox timeout 20 busybox wget -q -O -";
 
-/// Asks from inside a container's network and with its `/etc/hosts`, without the engine.
+/// Sends a request from a container's network namespace and with its `/etc/hosts`, without using the engine.
 fn from_inside(bed: &EngineBed, host: usize, pid: &Value, url: &str) -> Result<String, String> {
     bed.engine(host).try_run(&format!("nsenter --target {pid} --net --mount /bin/{WGET} {url}"))
 }
@@ -31,13 +31,13 @@ fn reaches(bed: &EngineBed, host: usize, pid: &Value, url: &str, page: &str) {
     bed.eventually(&format!("{url} answers {page}"), || from_inside(bed, host, pid, url).is_ok_and(|it| it == page));
 }
 
-/// The first process of the one running container whose name has `web` in it.
+/// The first process of the only running container whose name contains `web`.
 fn web_on(bed: &EngineBed, host: usize) -> Option<Value> {
     let name = bed.engine(host).running().into_iter().find(|name| name.contains("web"))?;
     Some(bed.engine(host).inspect(&name)["State"]["Pid"].clone()).filter(|pid| pid.as_u64().is_some_and(|pid| pid > 0))
 }
 
-/// A page of `web`, through the address of its `--from`.
+/// Fetches a page from `web` through its `--from` address.
 fn page_of_web(bed: &EngineBed, path: &str) -> String {
     let mut page = Err(String::new());
     bed.eventually("web answers", || {
@@ -47,8 +47,8 @@ fn page_of_web(bed: &EngineBed, path: &str) -> String {
     page.unwrap()
 }
 
-// AV-17 takes three tests: links without a restart (here); originals of each kind that keep their containers; the ports
-// of their clones.
+// AV-17 is covered by three tests: links without a restart (here); originals of each kind that keep their containers;
+// the ports of their clones.
 #[test]
 fn av17_containers_reach_links_by_name_on_every_host_and_keep_their_network() {
     let Some(mut bed) = EngineBed::fleet() else { return };
@@ -66,7 +66,7 @@ fn av17_containers_reach_links_by_name_on_every_host_and_keep_their_network() {
 
     bed.hosts.signal(0, Signal::KILL);
     bed.hosts.start(0);
-    // Its lease may have ended meanwhile, so any replica on any host will do.
+    // The lease may have expired in the meantime, so accept a replica on either host.
     bed.eventually("a container has its link after the node's restart", || {
         let has_link = |host| web_on(&bed, host).is_some_and(|pid| from_inside(&bed, host, &pid, DB).is_ok());
         has_link(0) || has_link(1)
@@ -119,7 +119,7 @@ fn a_link_that_cannot_open_is_reported(bed: &EngineBed, original: &Value) {
     bed.eventually("the removed link is closed", || from_inside(bed, 1, original, "http://api:81/").is_err());
 }
 
-/// The clone runs on the node of the link's target, where no circuit carries its connections.
+/// The clone runs on the link's target node, so its connections do not use a circuit.
 fn a_clone_has_its_links_from_its_start(bed: &EngineBed) {
     bed.hosts.say(0, "workload move web ams-1").done();
     bed.hosts.until(0, "workload show web", |web| node_of(web) == "ams-1");

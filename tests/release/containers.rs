@@ -1,5 +1,5 @@
-//! What operators expect of updates, health checks and failover on real engines. The gate has the adoption of each
-//! kind, its failover in its default mode, and a rollback.
+//! Tests updates, health checks and failover on real engines. The regular CI tests already cover adopting each kind,
+//! its failover in its default mode, and a rollback.
 
 use std::thread;
 
@@ -9,7 +9,7 @@ use postroad_test_support::{
 };
 use serde_json::{Value, json};
 
-/// It answers once the file `/tmp/go` exists, and makes `/tmp/asked` first.
+/// A CGI script that creates `/tmp/asked`, and responds once `/tmp/go` exists.
 const SLOW: &str = "#!/bin/sh
 touch /tmp/asked
 while [ ! -e /tmp/go ]; do sleep 0.1; done
@@ -18,7 +18,7 @@ printf 'Content-Type: text/plain\\r\\n\\r\\nfinished'
 
 fn fleet() -> Option<EngineBed> {
     let bed = compose_tool().and_then(|_| EngineBed::fleet())?;
-    // Only its own stop signal ends it.
+    // The script exits only on its custom stop signal.
     let script = "trap 'echo stopped by its own signal; exit 0' USR1; echo $POSTROAD_EPOCH >/www/epoch; \
                   httpd -f -p 80 -h /www & wait $!";
     let one = Image::web("web:1", "one").layer(&[("/www/cgi-bin/slow", SLOW)]);
@@ -109,7 +109,7 @@ fn a_project_is_updated_without_a_gap(bed: &EngineBed) {
     site.serves(bed, "one");
     let everywhere = || [PRIMARY, BACKUP].map(|host| running(bed, site, host));
     let before = everywhere();
-    // The host's own loopback refuses the pull.
+    // The pull fails because the host's own loopback refuses the connection.
     site.say(bed, "set", &site.source(bed, "127.0.0.1:9/absent:1")).failed(1, "IMAGE_NOT_PINNED");
     site.say(bed, "set", &site.source(bed, "Web:1")).failed(1, "IMAGE_NOT_PINNED");
     let same = site.say(bed, "set", &site.source(bed, "web:1")).done();

@@ -1,4 +1,4 @@
-//! A dead host leaves a real DNS server, by the command that the manual shows.
+//! Tests that a dead host is removed from a real DNS server, using the command shown in the manual.
 
 use std::{fs, path::Path, time::Instant};
 

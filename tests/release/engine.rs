@@ -1,4 +1,4 @@
-//! A node beside a real engine that is missing, loses answers, restarts, or is Podman.
+//! Tests a node with a real engine that is missing, loses responses, restarts, or is Podman.
 
 use std::{
     fs,
@@ -18,12 +18,12 @@ use postroad_test_support::engines::{
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
 
-/// Without a lease, one host is enough, and a busy machine costs no replica its epoch.
+/// Without a lease, one host is enough, and a busy machine cannot cause a replica to restart with a new epoch.
 const HERE: &str = "--on ams-1 --mode available --prove-after 1";
 
 const PORT: &str = "--port 80 --from ams-1=127.0.0.1:9000";
 
-/// A web server that also writes numbered lines, so that a line which is copied twice shows.
+/// A web server that also prints numbered lines, so that duplicated log lines can be detected.
 const COUNTING: &str = "trap 'exit 0' TERM; echo \"$POSTROAD_EPOCH\" >/www/epoch; httpd -p 80 -h /www; \
                         while :; do n=$((n + 1)); echo \"line $POSTROAD_EPOCH $n\"; sleep 0.2; done";
 
@@ -76,7 +76,7 @@ fn kill(container: &Value) {
     kill_process(Pid::from_raw(pid.try_into().unwrap()).unwrap(), Signal::KILL).unwrap();
 }
 
-/// Waits for a line after `after`, checks that no line has come twice, and returns the number of the last.
+/// Waits for a line after `after`, checks that no line is duplicated, and returns the number of the last line.
 #[track_caller]
 fn logged(bed: &EngineBed, epoch: u64, after: u64) -> u64 {
     let numbers = |logs: &Value| -> Vec<u64> {
@@ -88,8 +88,8 @@ fn logged(bed: &EngineBed, epoch: u64, after: u64) -> u64 {
     numbers[numbers.len() - 1]
 }
 
-/// Stands between a node and its engine. For each of `losses`, the first request that has all of its words is carried
-/// out, and its answer is lost.
+/// A proxy between a node and its engine. For each of `losses`, the first request that contains all of its words is
+/// executed, but the response is dropped.
 fn lose_answers(socket: &Path, engine: PathBuf, losses: &Arc<Mutex<Vec<[&'static str; 2]>>>) {
     let (listener, losses) = (UnixListener::bind(socket).unwrap(), Arc::clone(losses));
     let pass = move |mut node: UnixStream| -> io::Result<()> {
@@ -132,7 +132,7 @@ fn a_missing_or_hung_engine_and_lost_answers_only_delay_a_start() {
 
     let starts = || bed.hosts.log(0).matches("starting a replica").count();
 
-    // The next replica finds no socket, and then loses the answers to its creation and to its start.
+    // The next replica first finds no socket, and then loses the responses to its create and start requests.
     let away = socket.with_extension("away");
     fs::rename(&socket, &away).unwrap();
     kill(&container);
@@ -174,7 +174,7 @@ fn a_replica_outlives_a_live_restore_and_its_node_and_an_old_verdict_does_not_co
     };
     let after_restart = last_check(&bed);
     line = logged(&bed, epoch, line + 10);
-    // Docker 20.10 checks no more after a live restore, and later releases do.
+    // Docker 20.10 stops running health checks after a live restore, while later releases resume them.
     bed.eventually("the engine checks again, or its verdict is too old", || {
         let is_checked = last_check(&bed).is_some_and(|last| Some(last) != after_restart);
         is_checked || bed.hosts.say(0, "workload show checked").json.to_string().contains(" s old")

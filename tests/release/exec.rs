@@ -1,4 +1,5 @@
-//! Commands in replicas: in a project, with PostgreSQL's programs and slow readers, over every way, beside old releases.
+//! Tests commands in replicas: in a project, with PostgreSQL's tools and slow readers, over every route, and with old
+//! releases.
 
 use std::{
     fs,
@@ -24,7 +25,7 @@ fn runs_workloads(hosts: &Hosts, host: usize) {
     hosts.configure(host, &format!("{NO_CONSOLE}[workload]\nrun = \"on\"\n"));
 }
 
-/// The most memory that a host's worker has had, in KiB.
+/// The peak memory usage of a host's worker, in KiB.
 fn peak(hosts: &Hosts, host: usize) -> u64 {
     let status = fs::read_to_string(format!("/proc/{}/status", hosts.worker(host).as_raw_nonzero())).unwrap();
     let line = status.lines().find_map(|line| line.strip_prefix("VmHWM:")).unwrap();
@@ -67,7 +68,7 @@ fn psql_works_and_so_does_a_dump_of_a_gigabyte() {
 
     let before = [peak(hosts, 0), peak(hosts, 1)];
     let mut dump = streams.command("-i", &["pg_dump"]).spawn().unwrap();
-    // Whoever buffered without a bound would do so now.
+    // Any component that buffers without a limit would do so during this pause.
     thread::sleep(Duration::from_secs(5));
     let lines = BufReader::new(dump.stdout.take().unwrap()).lines().map(Result::unwrap);
     let mut rows = 0;
@@ -104,7 +105,7 @@ fn a_command_runs_in_a_service_of_a_project_whose_output_is_filtered() {
     assert_eq!(lines(&quiet), json!(["cache | one"]));
     site.say(&bed, "logs", "--service db").failed(2, "USAGE");
 
-    // The engine would let it run on for ever.
+    // On its own, the engine would let the command run forever.
     let (child, mark) = streams.stubborn("-t");
     kill_process(bed.hosts.worker(1), Signal::KILL).unwrap();
     mark.ends();
@@ -123,7 +124,7 @@ fn a_slow_reader_gets_the_end_of_what_a_command_in_a_container_has_written() {
     bed.load(&Image::web("web:1", "one"));
     bed.hosts.until(0, "workload add web --image web:1 --on ams-1 --mode available --prove-after 1", |_| true);
     let streams = Streams { hosts: &bed.hosts, from: 0, line: "exec web" };
-    // One of these exits while its last bytes wait in the pipes before the engine.
+    // One of these commands exits while its last bytes are still in the pipes to the engine.
     let sizes = (8..36).map(|tenths| tenths * 100_000);
     let start = |size: usize| (size, streams.shell("-i", &format!("head -c {size} /dev/zero")).spawn().unwrap());
     let running: Vec<_> = sizes.map(start).collect();
@@ -147,7 +148,7 @@ fn every_control_node_reaches_every_replica() {
     hosts.join_as(3, "web-1", "node");
     let cluster = Processes(hosts);
     cluster.add("app", "/bin/sleep 600", "--on par-1 --on web-1 --replicas 2");
-    // A node is connected to two control nodes, so the third has to go through one of them.
+    // A node is connected to two control nodes, so the third has to forward through one of them.
     for from in 0..3 {
         for line in ["exec app --on par-1", "exec app --on web-1"] {
             Streams { hosts: &cluster.0, from, line }.pass_bytes();
@@ -166,7 +167,7 @@ fn an_earlier_node_or_keeper_refuses_clearly_and_its_output_is_read() {
     let hosts = &mut cluster.0;
     let refuses = |hosts: &Hosts, flags: &str, code: &str| {
         let say = || hosts.say(0, &format!("workload exec app {flags} -- true"));
-        // The node has to connect and to report again first.
+        // The node first has to reconnect and report again.
         let said = (0..200).map(|_| (thread::sleep(Duration::from_millis(100)), say()).1);
         let said = said.take_while(|said| said.exit != 0).find(|said| said.json["error"]["code"] == code);
         said.unwrap_or_else(say).json["error"]["message"].to_string()

@@ -1,4 +1,4 @@
-//! Strict mode is as strict for containers as for programs.
+//! Tests that strict mode gives containers the same guarantees as programs.
 
 mod keeper;
 mod node;
@@ -25,7 +25,7 @@ struct Sighting {
     pid: u32,
 }
 
-/// The process, if it runs the script. A process that has exited has no command line.
+/// Returns the process if it is running the script. A process that has exited has no command line.
 fn sight(pid: u32, script: &str) -> Option<Sighting> {
     let read = |file: &str| fs::read_to_string(format!("/proc/{pid}/{file}")).ok();
     read("cmdline").filter(|line| *line == format!("sh\0-c\0{script}\0"))?;
@@ -33,8 +33,8 @@ fn sight(pid: u32, script: &str) -> Option<Sighting> {
     Some(Sighting { epoch, pid })
 }
 
-/// A workload mounts no shared file, so the kernel's list of processes stands in for one. The replicas that run are
-/// noted in the order in which they are seen, until the result is dropped.
+/// Records the running replicas in the order in which they are seen, until the result is dropped. It polls the kernel's
+/// process list, because a workload mounts no shared file.
 fn watch(script: String) -> Arc<Mutex<Vec<Sighting>>> {
     let seen = Arc::new(Mutex::new(Vec::new()));
     let wanted = Arc::downgrade(&seen);
@@ -42,7 +42,7 @@ fn watch(script: String) -> Arc<Mutex<Vec<Sighting>>> {
         while let Some(seen) = wanted.upgrade() {
             let pids = fs::read_dir("/proc").unwrap().filter_map(|it| it.ok()?.file_name().to_str()?.parse().ok());
             let mut found: Vec<Sighting> = pids.filter_map(|pid| sight(pid, &script)).collect();
-            // An older replica counts only if it still runs after the newer one was seen.
+            // An older replica only counts if it is still running after the newer one was seen.
             found.sort_by_key(|it| Reverse(it.epoch));
             seen.lock().unwrap().extend(found.iter().filter_map(|it| sight(it.pid, &script)));
             sleep(Duration::from_millis(50));
@@ -51,13 +51,13 @@ fn watch(script: String) -> Arc<Mutex<Vec<Sighting>>> {
     seen
 }
 
-// Hosts are cut off at random. `POSTROAD_CUTS=100` has the same accidents again and again.
+// Hosts are cut off at random. `POSTROAD_CUTS=100` repeats the same failures many more times.
 // AV-51
 #[test]
 fn two_containers_never_run_while_engines_hang() {
     let Some(mut bed) = EngineBed::fleet() else { return };
     let cuts = std::env::var("POSTROAD_CUTS").map_or(3, |text| text.parse().expect("a number of cuts"));
-    // It ignores its stop signal. The comment tells it from the containers of other tests.
+    // The script ignores its stop signal. The comment distinguishes it from the containers of other tests.
     let script = format!("trap '' TERM; sleep 86400 & wait # {}", bed.hosts.networks().name("a9"));
     bed.load(&Image::busybox("api:1").script(&script));
     let seen = watch(script);
@@ -79,7 +79,8 @@ fn two_containers_never_run_while_engines_hang() {
         });
         let (host, epoch, keeper) = holder.unwrap();
         bed.engine(host).hang();
-        // First the keeper acts alone. Then it stands still, so the kernel acts. Then the node lives on.
+        // Rotate through three cases: the keeper acts alone, the keeper is frozen so the kernel acts, and the node
+        // keeps running.
         match cut % 3 {
             0 => assert_eq!(bed.hosts.signal(host, Signal::KILL), None),
             1 => {

@@ -1,4 +1,4 @@
-//! A fleet with containers as files, on real engines.
+//! Tests managing a fleet with containers through declarative files, on real engines.
 
 use std::{env, fs, process::Command};
 
@@ -22,7 +22,7 @@ volumes:
 
 const SECRET: &str = "a-value-that-no-export-has";
 
-/// Replicas are on this host, and commands on host 0.
+/// Replicas run on this host, and commands run on host 0.
 const HOME: usize = 1;
 
 fn bed() -> Option<EngineBed> {
@@ -105,12 +105,12 @@ fn projects_and_containers_come_back_on_a_new_fleet_and_their_data_outlasts_a_pr
     write_project(&new, "fleet/workloads/shop");
     assert!(say(&new, "apply DIR/fleet --yes").failed(1, "CONFIG_INVALID").contains("postroad workload adopt old"));
     adopt(&new);
-    // One of the two that link to each other gets its link in a second change.
+    // Two workloads link to each other, so one of them gets its link in a second change.
     assert_eq!(say(&new, "apply DIR/fleet --yes").done()["applied"], 4);
     assert_eq!(export(&new, "again"), files);
     assert_eq!(inside(&new, "web", "echo $PASSWORD; cat /conf/site").trim(), format!("{SECRET}\na setting"));
 
-    // A tag that has moved is no change of the files.
+    // A tag that points to a new image does not count as a change to the files.
     new.engine(HOME).load(&Image::web("web:1", "moved"));
     let before = (versions(&new), say(&new, "audit").done()["lines"].clone());
     assert_eq!(say(&new, "apply DIR/fleet --prune").done()["applied"], 0);
@@ -142,7 +142,7 @@ fn a_machine_without_a_node_applies_a_project_that_only_it_can_build() {
     let laptop = EngineBed::new(1).unwrap();
     let local = laptop.engine(0);
     local.load(&Image::web("base:1", "one"));
-    // Real ssh has tests of its own. This one runs the remote command on the control node.
+    // Real ssh is tested elsewhere. This fake runs the remote command on the control node.
     let ssh = format!(
         "#!/bin/bash\nfor word; do [ \"$word\" != -G ] || exec echo hostname ams-1; done\nexec {} sh -c \"$word\"\n",
         bed.engine(0).path("enter").display()

@@ -1,4 +1,4 @@
-//! A server whose name has two addresses, of which one stops answering.
+//! Tests a server whose name has two addresses, one of which stops responding.
 
 use std::{
     fs,

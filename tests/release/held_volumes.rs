@@ -1,4 +1,5 @@
-//! No prune of a real engine reaches a workload's volumes, and they can be removed once the workload needs them no more.
+//! Tests that pruning on a real engine never removes a workload's volumes, and that they can be removed once the
+//! workload no longer needs them.
 
 use std::fs;
 
@@ -33,7 +34,7 @@ fn has_label(engine: &Engine, label: &str) -> bool {
     engine.containers().iter().any(|container| container["Labels"][label].is_string())
 }
 
-/// Runs `blog` on the only host, and stops it, so that no container of a replica names its volume.
+/// Runs `blog` on the only host and stops it, so that no replica container references its volume.
 fn add_and_stop(bed: &mut EngineBed) {
     bed.load(&image());
     bed.start_fleet();
@@ -43,7 +44,8 @@ fn add_and_stop(bed: &mut EngineBed) {
     bed.eventually("its container is gone", || !bed.engine(0).containers().iter().any(is_replica));
 }
 
-/// Prunes all that the engine can, and returns the volumes that are left. An unused one shows that the prune works.
+/// Prunes everything that the engine can, and returns the remaining volumes. An unused volume verifies that pruning
+/// works.
 fn prune(engine: &Engine) -> String {
     let tool = if engine.product() == Product::Podman {
         let config = engine.path("containers.conf");
@@ -52,7 +54,7 @@ fn prune(engine: &Engine) -> String {
         "docker".to_owned()
     };
     engine.run(&format!("docker volume create unused; {tool} system prune --all --volumes --force"));
-    // Docker 23 and later prune named volumes only by this command, which earlier ones refuse.
+    // Docker 23 and later prune named volumes only with this command, which earlier versions reject.
     let _ = engine.try_run("docker volume prune --all --force");
     engine.run("docker volume ls --quiet | sort")
 }
@@ -115,7 +117,7 @@ fn the_holders_of_the_fourth_release_are_replaced_without_a_gap_and_come_back() 
     });
     assert_eq!(prune(bed.engine(0)), VOLUME);
 
-    // That release would make no copies beside a holder that runs.
+    // That release would not make copies while a holder container is running.
     switch(&mut bed.hosts, 0, Release::Fourth);
     bed.eventually("the new holder is gone", || !has_label(bed.engine(0), "postroad.holder"));
     bed.eventually("the old holder is back", || has_label(bed.engine(0), "postroad.volumes-of"));

@@ -1,4 +1,4 @@
-//! The HTTP ingress with a browser, and with a slow download.
+//! Tests the HTTP ingress with a browser, and with a slow download.
 
 use postroad_test_support::{
     browser::Browser,
@@ -32,7 +32,7 @@ fn a_browser_keeps_two_cookies_and_talks_over_a_websocket() {
 fn a_slow_download_over_http2_is_not_cut_off() {
     let Some(site) = IngressSite::start("client_timeout_seconds = 600") else { return };
     site.add("site", &["http://*"]);
-    // A server that pinged after 30 s and waited for 10 s would give up before curl does.
+    // A server that pinged after 30 s and waited 10 s for the reply would time out before curl does.
     let address = format!("https://127.0.0.1:{}/endless", site.secure);
     curl(&["--http2", "--limit-rate", "50k", "--max-time", "50", "--output", "/dev/null", &address]);
     let line = eventually("the request is logged", || {

@@ -1,4 +1,4 @@
-//! Django under gunicorn and socket.io behind the ingress, as their own manuals set them up.
+//! Tests Django under gunicorn, and socket.io, behind the ingress. Both are set up as their own manuals describe.
 
 use std::{
     fs,
@@ -20,7 +20,7 @@ use postroad_test_support::{
 
 const PYTHON: &str = "/usr/bin/python3";
 
-/// What Django's checklist for deployments adds to the settings of a new project.
+/// The settings that Django's deployment checklist adds to a new project.
 const SETTINGS: &str = "
 DEBUG = False
 ALLOWED_HOSTS = ['shop.localhost']
@@ -46,7 +46,8 @@ urlpatterns = [
 ]
 ";
 
-/// Serves without arguments. With an address it polls there, and pauses for longer than a replica may be silent.
+/// Without arguments, this runs the server. Given an address, it polls that server and pauses for longer than a replica
+/// may stay unresponsive.
 const SOCKET_IO: &str = r"#!/usr/bin/python3
 import os, socketio, socketserver, sys, time, wsgiref.simple_server
 class Server(socketserver.ThreadingMixIn, wsgiref.simple_server.WSGIServer):
@@ -72,7 +73,7 @@ fn has_modules(modules: &str) -> bool {
     has_them
 }
 
-/// Runs `work` while a visitor asks for the form again and again.
+/// Runs `work` while a client repeatedly requests the form.
 fn visited<T>(address: &str, work: impl FnOnce() -> T) -> T {
     let is_done = AtomicBool::new(false);
     thread::scope(|scope| {

@@ -1,4 +1,4 @@
-//! What clients under load notice when replicas behind the ingress are drained or killed.
+//! Tests what clients under load observe when replicas behind the ingress are drained or killed.
 
 use std::{
     fs,
@@ -17,8 +17,9 @@ use rustix::process::{Pid, Signal, kill_process};
 /// The first host is the ingress and the relay, and the others may run replicas.
 const HOSTS: [&str; 4] = ["ams-1", "web-1", "web-2", "web-3"];
 
-/// It notes each connection and request in files that end with its host's index. It exits at once when it is told to stop,
-/// whatever its connections do. A file tells it to kill itself, since its process id holds only in its own namespace.
+/// The server records each connection and request in files whose names end with its host's index. When told to stop, it
+/// exits immediately without closing its connections gracefully. A file tells it to kill itself, because its pid is
+/// only valid in its own namespace.
 const SERVER: &str = r"#!/usr/bin/python3
 import contextlib, http.server, os, signal, subprocess
 HOST = int(subprocess.check_output(['hostname', '-I']).split()[0].split(b'.')[-1]) - 1
@@ -93,14 +94,14 @@ fn until(hosts: &Hosts, what: &str, holds: impl Fn() -> bool) {
     }
 }
 
-/// Waits until the replica on a host has answered many more requests.
+/// Waits until the replica on a host has served many more requests.
 #[track_caller]
 fn until_busy(hosts: &Hosts, host: usize) {
     let before = count(hosts, "requests", host);
     until(hosts, &format!("{} gets requests", HOSTS[host]), || count(hosts, "requests", host) > before + 1_000);
 }
 
-// A drain fails no request at all, and a crash fails none that is safe to repeat.
+// A drain fails no request at all, and a crash fails no request that is safe to retry.
 #[test]
 fn no_safe_request_fails_under_load_when_one_replica_is_drained_and_another_killed() {
     let Some(_) = programs::find(&["wrk", "python3", "hostname", "ip"]) else { return };
@@ -130,7 +131,7 @@ fn no_safe_request_fails_under_load_when_one_replica_is_drained_and_another_kill
     until(&hosts, "the other replica is killed", || has_stopped(&hosts, 2));
     until_busy(&hosts, 2);
     hosts.networks().plug(3, false);
-    // Some requests wait for the host that has vanished, until the other replica gets them.
+    // Some requests wait for the lost host until they are retried on the other replica.
     sleep(Duration::from_secs(8));
     until_busy(&hosts, 2);
     reads.assert_no_failure(&hosts);

@@ -1,4 +1,4 @@
-//! Keepers of the second release under a node of this one.
+//! Tests keepers of the second release under a node of this release.
 
 use std::{collections::BTreeMap, time::Duration};
 

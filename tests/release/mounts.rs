@@ -1,4 +1,4 @@
-//! Volumes and bind mounts on real engines: they stay where they are, and the workload stays with them.
+//! Tests volumes and bind mounts on real engines. They stay on their host, and the workload stays with them.
 
 use std::fs;
 
@@ -31,7 +31,7 @@ volumes:
   outside: { external: true }
 "#;
 
-/// Replicas are on this host, and commands on host 0.
+/// Replicas run on this host, and commands run on host 0.
 const HOME: usize = 1;
 
 fn bed() -> Option<EngineBed> {
@@ -44,7 +44,7 @@ fn bed() -> Option<EngineBed> {
     Some(bed)
 }
 
-/// Writes the project into a directory of this name, and returns the flag that names it.
+/// Writes the project into the directory `name`, and returns the flag that refers to it.
 fn write(bed: &EngineBed, name: &str, text: &str) -> String {
     let (engine, place) = (bed.engine(HOME), bed.engine(HOME).path("place"));
     engine.run(&format!(
@@ -118,7 +118,7 @@ fn an_adopted_project_keeps_its_data_through_updates_and_is_given_back() {
     for line in ["set shop --on ams-1", "move shop ams-1"] {
         say(&bed, line).failed(3, "AVAILABILITY_HAS_DEVICES");
     }
-    // The commands' own shell has the same proxies.
+    // Give the shell that runs the commands the same proxy settings.
     fs::create_dir_all(bed.hosts.path(".docker")).unwrap();
     for config in [bed.hosts.path(".docker/config.json"), bed.engine(0).path("client/config.json")] {
         fs::copy(engine.path("client/config.json"), config).unwrap();
@@ -185,23 +185,23 @@ fn a_project_from_files_gets_its_sources_once_and_finds_them_again() {
         engine.run("docker container prune --force");
         engine.run("docker ps -aq --filter label=postroad.workload=shop").is_empty()
     });
-    // The next worker begins with a clean-up.
+    // The next worker starts by cleaning up.
     bed.hosts.say(HOME, "node reload").done();
     say(&bed, "check shop");
     let before = volumes(engine);
-    // Later engines prune only anonymous volumes, unless they are told otherwise.
+    // By default, later engines prune only anonymous volumes.
     engine.run("docker volume prune --force; ! docker volume rm shop_cache");
     assert_eq!(volumes(engine), before, "as for a project that Compose has stopped");
     say(&bed, "start shop").done();
 
-    // The node stands still while the volume is removed, or it would replace the holder first.
+    // Freeze the node while the volume is removed, or it would replace the holder first.
     let worker = bed.hosts.worker(HOME).as_raw_nonzero();
     let remove_volume = format!(
         "kill -STOP {worker}; trap 'kill -CONT {worker}' EXIT
          docker ps -aq --filter label=postroad.holder | xargs -r docker rm --force
          docker container prune --force; docker volume rm shop_cache"
     );
-    // Neither kind of source is made anew by a start.
+    // A start recreates neither a missing volume nor a missing bind source.
     for (away, back, reason) in [
         (remove_volume.as_str(), "docker volume create shop_cache", "lacks the volume shop_cache"),
         (

@@ -1,4 +1,4 @@
-//! The data of containers on real engines: what is refused, and the way of an adopted project to another host and back.
+//! Tests container data on real engines: what is rejected, and how an adopted project moves to another host and back.
 
 use std::fs;
 
@@ -48,7 +48,7 @@ fn say(bed: &EngineBed, line: &str) -> CommandOutput {
 fn inside(bed: &EngineBed, host: usize, service: &str, script: &str) -> String {
     let list = format!("docker ps --quiet --filter label=com.docker.compose.service={service}");
     let mut output = Err(String::new());
-    // An engine runs no command in an original during a pause.
+    // An engine cannot run a command in an original while it is paused.
     bed.eventually(script, || {
         output = bed.engine(host).try_run(&format!("docker exec $({list}) sh -ec '{script}'"));
         output.is_ok()
@@ -105,7 +105,7 @@ fn an_adopted_project_moves_with_all_its_data_and_comes_back() {
     inside(&bed, AWAY, "web", "! echo no 2>/dev/null >/motd");
     mark(&bed, AWAY, "two");
     say(&bed, "disable shop --on fra-1 --yes").failed(3, "DATA_IN_THE_WAY");
-    // The former owner prepares this revision beside its copy, and gets copies of the clones.
+    // The former owner prepares this revision next to its copy, and receives copies of the clones' data.
     say(&bed, "set shop --env B=2").done();
     bed.eventually("a copy comes home", || fs::read_to_string(home.path("srv/place/mark")).unwrap() == "one\ntwo\n");
 
@@ -115,7 +115,7 @@ fn an_adopted_project_moves_with_all_its_data_and_comes_back() {
     say(&bed, "disable shop --on fra-1 --yes").done();
     bed.eventually("the original runs", || home.running() == ["shop-db-1", "shop-web-1"]);
     assert_marks(&bed, HOME, "one two three");
-    // A trial has volumes of its own for a moment.
+    // A trial briefly has its own volumes.
     bed.eventually("only the copy's volumes are left", || away.run("docker volume ls --quiet | wc -l") == "3");
     assert_eq!(away.run("head -1 /srv/place/mark"), "one");
 }
@@ -156,7 +156,7 @@ fn data_that_cannot_be_copied_soundly_is_refused_with_the_reason() {
     assert_eq!((&measured["roots"][0]["bytes"], &measured["roots"][1]["is_there"]), (&json!(6), &json!(false)));
     home.run("test ! -e /srv/missing; ! docker volume inspect missing");
 
-    // The same keeps a workload's copies from being made, and the workload runs on.
+    // Such a container also prevents copies of a workload's data, but the workload keeps running.
     home.run("docker run --detach --pull never --name writer -v blog_.db:/a web:1");
     say(&bed, "set blog --mode strict --on fra-1 --on par-1 --copy-every 1").done();
     bed.hosts.until(0, "workload data blog", |data| data["troubles"].to_string().contains("the container writer"));
@@ -166,7 +166,7 @@ fn data_that_cannot_be_copied_soundly_is_refused_with_the_reason() {
     say(&bed, "set blog --copy-every 1").done();
     bed.hosts.until(0, "workload data blog", |data| data["copy"].is_object());
 
-    // Nothing is discarded under a container that reads it.
+    // Data is not discarded while a container is reading it.
     let away = bed.engine(AWAY);
     away.load(&Image::web("rescuer:1", "here"));
     away.run("docker run --detach --pull never --name rescuer -v blog_.db:/a:ro rescuer:1");

@@ -1,4 +1,4 @@
-//! Nodes of release 0.3.0 on a network with an MTU of 1,280 that drops ICMP.
+//! Tests nodes of release 0.3.0 on a network with an MTU of 1,280 that drops ICMP.
 
 use postroad_test_support::{
     narrow::{DB, NarrowFleet, Path, WEB},
@@ -12,7 +12,7 @@ const PATH: Path = Path { is_ipv6: false, has_icmp: false };
 fn a_node_of_the_fourth_release_works_with_ours_at_either_end() {
     for earlier in [WEB, DB] {
         let Some(mut fleet) = NarrowFleet::new(PATH) else { return };
-        // The cluster must begin at a level that the earlier node reads.
+        // The cluster must start at a format level that the earlier node can read.
         fleet.hosts.programs[0] = Release::Fourth.program();
         fleet.hosts.programs[earlier] = Release::Fourth.program();
         fleet.start();

@@ -1,5 +1,5 @@
-//! A cluster of one host, with a real engine: a project is adopted in the default mode, updated, rolled back and given
-//! back, and its containers get aliases and subnets.
+//! Tests a single-host cluster with a real engine. A project is adopted in the default mode, updated, rolled back and
+//! released, and its containers get aliases and subnets.
 
 use std::fs;
 
@@ -142,7 +142,7 @@ fn a_replica_on_one_host_leaves_the_subnet_that_another_project_has_fixed() {
     bed.eventually("shop runs", || say(&bed, "show shop").json["data"]["status"]["state"] == "running");
 }
 
-/// The database needs longer than the 30 s for which a command waits while nothing is starting.
+/// The database takes longer to start than the 30 s that a command waits while nothing is starting.
 const SLOW_SHOP: &str = "services:
   db:
     image: 'web:1'

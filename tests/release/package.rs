@@ -1,4 +1,5 @@
-//! What `.ci/package` has built into the directory `POSTROAD_PACKAGES`. It is installed only in roots of the tests' own.
+//! Tests the packages that `.ci/package` built into the directory `POSTROAD_PACKAGES`. They are only installed in root
+//! file systems that the tests create.
 
 use std::{
     env, fs,
@@ -14,12 +15,12 @@ use postroad_test_support::{
     systemd::{INIT, Systemd, first_step},
 };
 
-/// Enough for the longest script on a slow day.
+/// Long enough for the longest script on a slow machine.
 const SCRIPT_SECONDS_MAX: &str = "900";
 
 const INVITATION: &str = "grep -o 'POSTROAD_JOIN_TOKEN=.*'";
 
-/// Answers each question for an IPv4 address with 127.0.0.1, and others with nothing.
+/// A DNS server that answers every IPv4 address query with 127.0.0.1, and all other queries with no records.
 const NAME_SERVER: &str = r"import socket
 server = socket.socket(type=socket.SOCK_DGRAM)
 server.bind(('127.0.0.1', 53))
@@ -55,13 +56,13 @@ impl Packages {
         let host = Systemd::boot()?;
         host.write("/srv/postroad.deb", 0o644, fs::read(&self.deb).unwrap());
         host.write("/srv/postroad.tar.gz", 0o644, fs::read(&self.tarball).unwrap());
-        // Containers forbid packages to start services, and the index of all manual pages takes long.
+        // Container images prevent packages from starting services, and indexing all man pages is slow.
         host.run("rm -f /usr/local/bin/postroad /usr/sbin/policy-rc.d /var/lib/man-db/auto-update");
         Some(host)
     }
 }
 
-/// Runs lines of a shell on this machine, all of which have to succeed, and returns their output.
+/// Runs a shell script on this machine, asserts that every command succeeds, and returns the output.
 #[track_caller]
 fn run(directory: &Path, script: &str) -> String {
     let mut command = Command::new("timeout");
@@ -136,7 +137,7 @@ fn the_tarball_has_a_static_program_that_runs_the_demonstration() {
     run("ls share/man/man1/postroad-link-add.1.gz share/bash-completion/completions/postroad
          cd share/doc/postroad; ls LICENSE-APACHE LICENSE-MIT docs/installing.md THIRD-PARTY-NOTICES-rust.html");
     let notices = fs::read_to_string(place.path().join("share/doc/postroad/THIRD-PARTY-NOTICES")).unwrap();
-    // A crate, the author of the C code within another, and glibc.
+    // Expect a crate, the author of the C code in another crate, and glibc.
     for expected in ["\nring 0.", "Daan Leijen", "GNU LESSER GENERAL PUBLIC LICENSE"] {
         assert!(notices.contains(expected), "{expected}");
     }
@@ -167,7 +168,7 @@ fn the_tarball_is_a_release_that_is_signed_as_minisign_expects() {
 #[test]
 fn the_static_program_finds_names_and_keeps_replicas_in_a_root_without_libraries() {
     let Some(host) = Packages::find().and_then(|packages| packages.host()) else { return };
-    // Unless the program ignores this file, it finds no host and no user.
+    // If the binary used this file, it would find no host and no user.
     let modules = "hosts: mdns4_minimal resolve\npasswd: sss systemd\ngroup: sss systemd\ninitgroups: sss\n";
     for (name, content) in [
         ("nsswitch.conf", modules),
@@ -198,7 +199,7 @@ fn the_static_program_finds_names_and_keeps_replicas_in_a_root_without_libraries
     let warnings = host.run(&format!("{postroad} service install --print --user kim 2>&1"));
     assert!(warnings.contains("User=kim") && !warnings.contains("does not exist"), "{warnings}");
 
-    // The root has one program, and this command runs until it is stopped.
+    // The root file system has only this binary, and this command runs until it is stopped.
     let replica = "/bin/postroad --node /var/lib/postroad/api.sock tail --follow node/control";
     host.run(&format!("{postroad} workload add api --run '{replica}' --on ams-1 --mode available"));
     host.until(&format!("{postroad} --json workload show api | grep '\"state\":\"running\"'"));
@@ -228,7 +229,7 @@ fn the_package_runs_the_demonstration_in_a_clean_debian() {
         "tar -xf {}; cp {} postroad.deb
          unshare --mount --net --pid --fork --kill-child bash -ec 'ip link set lo up; mount -t proc proc proc
              exec env -i PATH=/usr/sbin:/usr/bin DEBIAN_FRONTEND=noninteractive chroot . bash -ex /steps'",
-        // What the package depends on, since the root has no network.
+        // Include the package's dependencies, because the root file system has no network.
         quoted(&debian_root("adduser,procps")),
         quoted(&packages.deb)
     );
@@ -245,10 +246,10 @@ fn the_package_runs_a_node_as_its_own_user_from_install_to_purge() {
     assert!(install().contains("systemctl enable --now postroad"));
     assert_eq!(state(), "disabled inactive");
 
-    // The data directory belongs to the service's user even before `join`, as after a start that came too early.
+    // The data directory belongs to the service's user even before `join`, as it does after a premature start.
     host.run("! systemctl start postroad");
 
-    // The cluster's first node runs beside the service, which joins as the second control node.
+    // The cluster's first node runs alongside the service, which joins as the second control node.
     let first = "/srv/first --config /srv/first.toml --data /srv/data";
     let config = "[listen]\nrelay = \"127.0.0.1:9444\"\n[console]\nserve = \"off\"\n[domain]\nhost = \"a\"\n";
     host.write("/srv/first.toml", 0o644, config);
@@ -266,14 +267,14 @@ fn the_package_runs_a_node_as_its_own_user_from_install_to_purge() {
     host.until("postroad --json status | grep '\"ams-2\"'");
     assert!(host.run("postroad service install").starts_with("the package's unit fits"));
 
-    // An upgrade reloads a node that runs, keeps its configuration, and starts no node that was stopped.
+    // An upgrade reloads a running node, keeps its configuration, and does not start a stopped node.
     let before = host.run(&format!("printf '[workload]\\nrun = \"on\"\\n' >>/etc/postroad/postroad.toml; echo {main}"));
     host.run("echo '[half edited' >>/etc/postroad/postroad.toml");
     assert!(install().contains("Warning: postroad.service has not completed its reload"));
     host.run("sed -i '$d' /etc/postroad/postroad.toml");
     assert!(!install().contains("Warning"));
     host.until("journalctl -u postroad | grep 'reload done'");
-    // needrestart evaluates this file after each run of apt, and leaves the units alone whose value is 0.
+    // needrestart evaluates this file after each run of apt, and does not restart units whose value is 0.
     let rules = r#"do "/etc/needrestart/conf.d/postroad.conf"; $rules = $nrconf{override_rc};
         print $rules->{$_} for grep { q(postroad-keeper@1.service) =~ $_ } keys %$rules"#;
     assert_eq!(host.run(&format!("perl -e '{rules}'")), "0");
@@ -290,7 +291,7 @@ fn the_package_runs_a_node_as_its_own_user_from_install_to_purge() {
     host.until("postroad --json workload show api | grep '\"state\":\"running\"'");
     host.run("dpkg --remove postroad; test -e /etc/postroad/postroad.toml");
     host.until("! pgrep --uid postroad");
-    // The unit in /etc is still enabled, and must not fail again and again at the next boot.
+    // The unit in /etc is still enabled, and must not enter a restart loop on the next boot.
     host.run("systemctl start postroad");
     assert_eq!(state(), "enabled inactive");
 
@@ -298,7 +299,7 @@ fn the_package_runs_a_node_as_its_own_user_from_install_to_purge() {
     assert!(said.contains("Kept the keys and data in /var/lib/postroad."), "{said}");
     assert!(said.contains("Kept /etc/systemd/system/postroad.service"), "{said}");
     assert_eq!(host.run("test ! -e /etc/postroad; find /etc/systemd/system -type l -name postroad.service"), "");
-    // What was kept is the whole node.
+    // The files that were kept are enough to restore the whole node.
     install();
     host.follow("postroad service install", "To start it");
     host.until("postroad workload show api");

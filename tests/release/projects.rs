@@ -1,4 +1,5 @@
-//! Compose projects with data: through reboots and stops, beside Compose alone, and with real programs under writes.
+//! Tests Compose projects with data: across reboots and stops, compared with plain Compose, and with real programs
+//! under write load.
 
 mod files_and_ports;
 mod life;

@@ -1,4 +1,4 @@
-//! Rebalancing on real nodes by `relay rebalance`, after a move has failed.
+//! Tests `relay rebalance` on real nodes after a move has failed.
 
 use std::{
     sync::{
@@ -36,7 +36,8 @@ fn relay_rebalance_retries_a_failed_move_at_once() {
         has(&page["assignment"], |row| (0..4).any(|left| row["why"] == format!("rebalancing assigns it in {left} s")))
     };
     let has_failed = |status: &Value| has(&status["problems"], |problem| problem["code"] == "REBALANCE_FAILED");
-    // A busy machine may miss those seconds, or have the pair notice the firewall before the move. A drain starts over.
+    // A busy machine may miss that window, or the pair may detect the firewall before the move. A drain resets the
+    // test.
     let failed = (0..4).any(|_| {
         drops.store(holds_within(&hosts, WEB, "explain db", 60, is_due), Ordering::Relaxed);
         let failed = holds_within(&hosts, AMS, "status", 25, has_failed);
@@ -52,7 +53,7 @@ fn relay_rebalance_retries_a_failed_move_at_once() {
 
     assert_eq!(hosts.say(AMS, "relay rebalance --dry-run").done()["retried"], json!([]));
     hosts.until(AMS, "relay rebalance", |result| result["retried"] == json!(["web-1"]));
-    // By itself it would be retried after 5 min.
+    // An automatic retry would only happen after 5 min.
     assert!(holds_within(&hosts, WEB, "explain db", 100, |page| is_primary(page, "fra-1")), "{}", hosts.log(WEB));
     hosts.until(AMS, "status", |status| !has_failed(status));
 }

@@ -1,4 +1,4 @@
-//! Sessions of the real `psql` through reloads of the database balancer, with and without a cluster.
+//! Tests that real `psql` sessions survive reloads of the database balancer, with and without a cluster.
 
 use std::{
     fs,
@@ -19,7 +19,7 @@ use postroad_test_support::{
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 
-/// An open `psql`. It does not connect again, since its input is no terminal.
+/// A running `psql`. It does not reconnect, because its input is not a terminal.
 struct Psql {
     process: Child,
     lines: Receiver<String>,
@@ -38,7 +38,7 @@ impl Psql {
     }
 
     fn send(&mut self, statement: &str) {
-        // If it has ended, its next line says why.
+        // If it has exited, its next line of output shows why.
         let _ = writeln!(self.process.stdin.as_mut().unwrap(), "{statement};");
     }
 
@@ -61,14 +61,14 @@ impl Drop for Psql {
     }
 }
 
-/// Probes that a busy machine does not miss often enough to exclude a node.
+/// Probe settings that are lenient enough that a busy machine does not cause a node to be excluded.
 fn monitor() -> String {
     format!(
         "user = \"monitor\"\npassword = \"{MONITOR_PASSWORD}\"\nperiod_ms = 300\ntimeout_ms = 10000\nunhealthy_after = 50\n"
     )
 }
 
-/// A balancer over a primary and its standby.
+/// A balancer in front of a primary and its standby.
 struct Balanced<'a> {
     cluster: &'a PostgresCluster,
     rw: u16,
@@ -103,11 +103,11 @@ impl Balanced<'_> {
         assert_eq!(Psql::open(self.rw).ask("SELECT count(*) FROM orders"), "1");
         until("the connections are counted", || (nodes()[0]["rw"] == 1 && nodes()[1]["ro"] == 1).then_some(()));
 
-        // The key of the cancel request is from before the reloads.
+        // The cancel request uses a key from before the reloads.
         kill_process(Pid::from_child(&reader.process), Signal::INT).unwrap();
         while !reader.line().contains("canceling statement due to user request") {}
 
-        // The old primary lives on and accepts writes, so only the balancer can end the session.
+        // The old primary keeps running and accepts writes, so only the balancer can close the session.
         self.cluster.promote(1);
         until("the session is closed", || {
             ((self.status)()["primary"] == "db-2" && nodes()[0]["rw"] == 0).then_some(())
@@ -118,7 +118,7 @@ impl Balanced<'_> {
     }
 }
 
-/// Has a balancer without a cluster hand over, and waits until its new worker answers.
+/// Triggers a handover of a standalone balancer, and waits until its new worker responds.
 fn hand_over(balancer: &Balancer) {
     let taken_over = || balancer.log().matches("balancer taken over from the last worker").count();
     let before = taken_over();
@@ -136,7 +136,7 @@ fn a_transaction_outlives_reloads_of_a_balancer_without_a_cluster() {
     Balanced { cluster: &cluster, rw: balancer.rw, ro: balancer.ro, status, reload }.check();
 }
 
-// The primary is behind a link of the same node, so a session is a flow and a connection of the balancer at once.
+// The primary is behind a link on the same node, so a session is both a flow and a balancer connection.
 #[test]
 fn a_transaction_outlives_reloads_of_a_node_whose_database_is_behind_a_link() {
     let Some(cluster) = PostgresCluster::start(1, false) else { return };

@@ -1,4 +1,5 @@
-//! A real replica and its keeper while their node's workers come and go, and while the program's file is replaced.
+//! Tests a real replica and its keeper while their node's workers are replaced, and while the binary is replaced on
+//! disk.
 
 use std::fs;
 
@@ -11,7 +12,7 @@ use postroad_test_support::{
 use rustix::process::{Signal, kill_process};
 use serde_json::Value;
 
-/// It writes its epoch, its secret and the word that the test has chosen, again and again.
+/// The program repeatedly prints its epoch, its secret and a word that the test chooses.
 const PROGRAM: &str = "#!/bin/sh
 trap 'echo \"hangup in $POSTROAD_EPOCH\"' HUP
 while :; do echo \"$POSTROAD_EPOCH $(cat \"$CREDENTIALS_DIRECTORY/key\") $(cat WORD)\"; sleep 0.2; done
@@ -23,7 +24,7 @@ fn output(hosts: &Hosts) -> String {
     fs::read_to_string(hosts.path("data-1/workloads/api.log")).unwrap_or_default()
 }
 
-/// The epoch of the replica that runs now, and can still read its secret and write its output.
+/// Returns the epoch of the running replica, after checking that it can still read its secret and write its output.
 #[track_caller]
 fn epoch_at(hosts: &Hosts, word: &str) -> String {
     fs::write(hosts.path("word"), word).unwrap();
@@ -32,9 +33,9 @@ fn epoch_at(hosts: &Hosts, word: &str) -> String {
     eventually(&format!("the replica has written {word}"), epoch)
 }
 
-/// Puts another file with the same program in the place of the holder's.
+/// Replaces the holder's binary with a new copy of the same binary.
 fn install(hosts: &Hosts) {
-    // By another process: a file that this one has open for writing could not be executed while it starts others.
+    // Copy in another process. A file that this process has open for writing cannot be executed while it forks others.
     let new = hosts.path("postroad.new");
     assert!(std::process::Command::new("cp").arg(paths::program()).arg(&new).status().unwrap().success());
     fs::rename(new, hosts.path("postroad")).unwrap();
@@ -47,7 +48,7 @@ fn a_replica_runs_on_through_a_new_program_a_reload_and_a_crash_of_the_worker() 
     install(&hosts);
     hosts.programs[HOLDER] = hosts.path("postroad");
     join_relays(&mut hosts);
-    // The keeper must start from a file that has no name any more.
+    // The keeper must be able to start from a binary that has been unlinked.
     install(&hosts);
     fs::write(hosts.path("key"), "sesame").unwrap();
     hosts.say(0, &format!("secret set key --file {}", hosts.path("key").display())).done();
@@ -70,7 +71,7 @@ fn a_replica_runs_on_through_a_new_program_a_reload_and_a_crash_of_the_worker() 
     hosts.until(HOLDER, "status", |status: &Value| status["process"]["restarts"] == 1);
     assert_eq!(epoch_at(&hosts, "restarted"), epoch, "{}", hosts.log(HOLDER));
 
-    // The third worker can still stop what the first has started.
+    // The third worker can still stop the replica that the first worker started.
     hosts.say(0, "workload stop api").done();
     hosts.until(0, "workload show api", |api| api["status"]["state"] == "stopped");
 }

@@ -1,4 +1,4 @@
-//! Replicas through a reload and a stop of their node: real containers, and a keeper of the previous release.
+//! Tests replicas across a reload and a stop of their node, with real containers and a keeper of the previous release.
 
 use std::{fs, os::unix::fs::PermissionsExt as _, thread, time::Duration};
 
@@ -13,13 +13,13 @@ use postroad_test_support::{
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 
-/// It asks the link `db` without a pause, and numbers its lines of output.
+/// This server continuously requests the link `db`, and numbers its lines of output.
 const WEB: &str = "trap 'exit 0' TERM; echo $POSTROAD_EPOCH >/www/epoch; : >/www/lost; httpd -p 80 -h /www; n=0; \
                    while :; do n=$((n+1)); echo \"line $n\"; \
                    if wget -q -O /dev/null http://db:5432/; then echo $n >/www/asked; else echo $n >>/www/lost; fi; \
                    sleep 0.05; done";
 
-/// It answers once the file `/tmp/go` exists, and makes `/tmp/asked` first.
+/// A CGI script that creates `/tmp/asked`, and responds once `/tmp/go` exists.
 const SLOW: &str = "#!/bin/sh
 touch /tmp/asked
 while [ ! -e /tmp/go ]; do sleep 0.1; done
@@ -88,7 +88,7 @@ fn output_is_whole(bed: &EngineBed) {
         numbers = whole.map(|number| number.parse::<u64>().unwrap()).collect();
         numbers.last() >= Some(&last)
     });
-    // A worker may exit between a line and the record of its time.
+    // A worker may exit between copying a line and recording its timestamp.
     numbers.dedup();
     assert!(numbers.iter().copied().eq(1..=numbers.len() as u64), "{numbers:?}");
 }
@@ -158,7 +158,7 @@ fn assert_replica_runs_on(release: Release) {
 
     switch(&mut hosts, 1, Release::This);
     hosts.say(1, "node reload").done();
-    // Longer than the keeper lets it run without a renewal.
+    // Wait longer than the keeper lets a replica run without a renewal.
     thread::sleep(Duration::from_secs(16));
     assert_eq!(ask(port), epoch, "{}", hosts.log(1));
     hosts.say(0, "workload stop api").done();

@@ -1,5 +1,5 @@
-//! Runs the commands of docs/recovery.md and of the recovery by hand, in their order, on a real fleet. Those that need
-//! ssh are indented there, and have tests of their own.
+//! Runs the commands from docs/recovery.md and from the manual recovery procedure, in order, on a real fleet. Commands
+//! that need ssh are indented in the docs, and are tested separately.
 
 mod hints;
 
@@ -29,7 +29,7 @@ const DB: usize = 3;
 const AMS_2: usize = 4;
 const SPARE: usize = 5;
 
-/// The endings of the page's file names.
+/// The suffixes of the file names on the page.
 const FILES: [&str; 6] = [".backup", ".json", ".key", ".authority", ".tar.gz", "new-password"];
 
 struct Runbook {
@@ -51,7 +51,7 @@ impl Runbook {
         self.hosts.path(name).display().to_string()
     }
 
-    /// The page's next command, which begins with these words, with this test's files and addresses.
+    /// Returns the page's next command, with this test's files and addresses substituted. It must start with `begins`.
     #[track_caller]
     fn next(&mut self, begins: &str) -> String {
         let line = self.left.pop_front().unwrap_or_default().trim_start_matches("postroad ");
@@ -66,14 +66,14 @@ impl Runbook {
         line.split(' ').map(word).collect::<Vec<_>>().join(" ")
     }
 
-    /// Runs the next command. `answers` are the flags for what it would ask on a terminal.
+    /// Runs the next command. `answers` are the flags that replace its interactive prompts.
     #[track_caller]
     fn run(&mut self, host: usize, begins: &str, answers: &str) -> Value {
         let line = self.next(begins);
         self.hosts.say(host, &format!("{line} {answers}")).done()
     }
 
-    /// Runs the command that a token came with.
+    /// Runs the join command that was printed with a token.
     fn join(&self, host: usize, token: &Value) -> CommandOutput {
         self.hosts.say(host, &token["command"].as_str().unwrap().replace(" postroad ", " "))
     }
@@ -157,7 +157,7 @@ impl Runbook {
             &format!("--passphrase-file {passphrase} --authority-passphrase-file {passphrase} --yes"),
         );
         self.hosts.start(AMS);
-        // The relay is told by the control node.
+        // The control node notifies the relay.
         let connect = self.next("control connect");
         self.hosts.until(DB, &connect, |_| true);
         let is_alive = |nodes: &Value, name: &str| {
@@ -200,7 +200,7 @@ impl Runbook {
         self.hosts.start(AMS_2);
         let promote = format!("{} --passphrase-file {}", self.next("control promote"), self.path("passphrase"));
         self.hosts.until(AMS_2, &promote, |_| true);
-        // Nodes must know the new control node before the only one that they know is gone.
+        // Nodes must learn of the new control node before the only one that they know is removed.
         let address = self.hosts.address(AMS_2);
         for host in [FRA, DB] {
             self.hosts.until(host, "status", |status| status["controls"].to_string().contains(&address));
@@ -276,7 +276,7 @@ impl Runbook {
     }
 }
 
-/// Runs another program than Postroad, and returns its output.
+/// Runs a shell command that is not a Postroad command, and returns its output.
 #[track_caller]
 fn shell(line: &str) -> String {
     let output = Command::new("sh").args(["-c", line]).output().unwrap();
@@ -320,7 +320,7 @@ fn the_runbook_brings_a_fleet_back_from_every_loss() {
     let asked = book.hosts.say(AMS, "node remove web-1 --force").failed(3, "NOT_CONFIRMED");
     assert!(asked.contains("link db has one consumer less"), "{asked}");
     assert_eq!(book.run(AMS, "node remove", "--yes")["links"], serde_json::json!(["db"]));
-    // It stops by itself once it hears of its removal.
+    // The node stops automatically once it learns of its removal.
     eventually("the removed node has lost its access", || TcpStream::connect(on_web).err());
     assert!(!stolen.echoes());
     book.run(AMS, "secret set", "");

@@ -1,4 +1,4 @@
-//! The supervisor's long waits.
+//! Tests the supervisor's long timeouts.
 
 use std::{
     fs,
@@ -13,7 +13,7 @@ use rustix::process::{Pid, Signal, kill_process};
 
 const LONGER_THAN_A_HANG: Duration = Duration::from_secs(12);
 
-/// A node that takes its worker for hung after so long.
+/// Starts a node that considers its worker hung after `hang_timeout`.
 fn node(hang_timeout: Duration) -> Hosts {
     let mut hosts = Hosts::new(1);
     hosts.init_cluster();
@@ -49,7 +49,7 @@ fn neither_a_pause_of_both_processes_nor_a_slow_stop_is_a_hang() {
     send(&both[1..], Signal::CONT);
     assert_eq!(hosts.until(0, "status", |_| true)["process"]["restarts"], 0, "{}", hosts.log(0));
 
-    // A request whose body never comes holds the stop up for 2 s.
+    // A request whose body never arrives delays the stop by 2 s.
     let mut request = UnixStream::connect(hosts.path("data-0/api.sock")).unwrap();
     request.write_all(b"POST /api/reload HTTP/1.1\r\nHost: a\r\nContent-Length: 9\r\n\r\n").unwrap();
     hosts.until(0, "status", |_| true);
@@ -67,7 +67,7 @@ fn neither_a_pause_of_both_processes_nor_a_slow_stop_is_a_hang() {
 fn the_previous_program_returns_when_a_new_worker_is_not_ready_in_30_s() {
     let hosts = node(Duration::from_mins(2));
     let (supervisor, old) = (hosts.supervisor(0), hosts.worker(0));
-    // The old worker is held back until the new one has passed its check and was stopped.
+    // Freeze the old worker until the new one has passed its check and has been frozen too.
     send(&[old], Signal::STOP);
     send(&[supervisor], Signal::USR2);
     sleep(Duration::from_secs(5));

@@ -1,4 +1,4 @@
-//! An upgrade under a real systemd, from the unit of the second release.
+//! Tests an upgrade under a real systemd, starting from the unit file of the second release.
 
 use std::fs;
 
@@ -21,7 +21,7 @@ fn a_replica_of_the_second_release_goes_on_and_the_next_one_gets_a_unit() {
     host.run("postroad workload add api --run /srv/api --on ams-1 --mode available");
     let started = host.until("grep ^0::/postroad-api- /srv/started");
 
-    // With the old unit, and then with the new ones.
+    // Restart with the old unit first, and then with the new units.
     host.run("ln -sf /run/test/postroad /usr/local/bin/postroad; systemctl restart postroad");
     host.until(RUNS);
     host.until("journalctl -u postroad | grep 'not installed for workloads'");

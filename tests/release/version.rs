@@ -1,4 +1,4 @@
-//! Releases can be told apart.
+//! Tests that releases have distinct versions.
 
 use std::process::Command;
 

@@ -1,4 +1,4 @@
-//! A node of the first release cannot read the snapshots of a cluster with health servers.
+//! Tests a node of the first release, which cannot read the snapshots of a cluster that has health servers.
 
 use postroad_test_support::{
     clients::{Flow, echo_server, until_closed},

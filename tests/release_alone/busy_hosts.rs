@@ -1,6 +1,6 @@
-//! Three hosts whose processors are all busy with other work keep their flows, their sessions and a strict replica.
+//! Tests that three hosts keep their flows, their sessions and a strict replica while other work saturates all CPUs.
 //!
-//! `POSTROAD_BUSY_SECONDS=60` keeps them busy for less than the usual ten minutes.
+//! `POSTROAD_BUSY_SECONDS=60` shortens the load from the default of ten minutes.
 
 use std::{
     env,
@@ -26,12 +26,12 @@ use postroad_test_support::{
 
 const SPINNERS_PER_CORE: usize = 4;
 
-/// The sizes of the messages on the flows of each link. The last flow is a transfer, which earns a lane.
+/// The message sizes on the flows of each link. The last flow is a bulk transfer, which qualifies for a lane.
 const MESSAGE_BYTES: [usize; 4] = [8, 104, 1_000, 128 << 10];
 
 const MESSAGE_PAUSE: Duration = Duration::from_millis(20);
 
-/// A web server that tells when its process began.
+/// A web server that responds with the start time of its process.
 const SERVER: &str = "#!/usr/bin/python3
 import http.server, os, time
 BEGAN = str(time.time_ns()).encode()
@@ -64,7 +64,7 @@ impl Drop for Spinner {
     }
 }
 
-/// Sends numbered messages on one connection until it is over, and checks their echoes and the end of file.
+/// Sends numbered messages on one connection until `is_over` is set, and checks their echoes and the end of file.
 fn talk(link: SocketAddr, bytes: usize, is_over: &Arc<AtomicBool>) -> JoinHandle<()> {
     let message = move |number: u64| number.to_be_bytes().repeat(bytes / 8);
     let mut reading = TcpStream::connect(link).unwrap();
@@ -92,7 +92,7 @@ fn talk(link: SocketAddr, bytes: usize, is_over: &Arc<AtomicBool>) -> JoinHandle
     })
 }
 
-/// For each host: its closed sessions, the nodes that came back to its relay, and the restarts of its worker.
+/// For each host, the number of closed sessions, reconnects to its relay, and worker restarts.
 fn mishaps(hosts: &Hosts) -> Vec<(usize, u64, u64)> {
     let of_host = |host: usize| {
         let status = hosts.until(host, "status", |_| true);

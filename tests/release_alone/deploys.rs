@@ -1,13 +1,13 @@
-//! Updates to a version that crashes, one that turns unhealthy, one that hangs and a good one, at the default times.
+//! Rolls out versions that crash, turn unhealthy, hang and work, with the default timing settings.
 
 use postroad_test_support::{deploys, programs};
 
-// With and without the leader's death, a good update loses no request, and a bad one only those that its first replica
-// answers wrongly.
+// Whether or not the leader dies, a good update loses no request. A bad update loses only the requests to which its
+// first replica returns an error.
 #[test]
 fn no_update_takes_the_service_down() {
     let Some(_) = programs::find(&["python3", "ip"]) else { return };
-    // The benchmark waits for the default start period.
+    // The start period is shortened here. The benchmark uses the default.
     let Some(deploys) = deploys::all("--health-start-period 30") else { return };
     for deploy in &deploys {
         let deploys::Deploy { case, requests, answered_by_new, lost, .. } = deploy;

@@ -1,4 +1,4 @@
-//! A fleet of an earlier release with a link, a workload, a health server and a database balancer in use.
+//! A fleet that runs an earlier release, with a link, a workload, a health server and a database balancer in use.
 
 use std::{fs, net::SocketAddr, os::unix::fs::PermissionsExt as _};
 
@@ -15,7 +15,7 @@ pub(crate) const CONTROLS: [usize; 3] = [0, 1, 2];
 pub(crate) const WEB: usize = 3;
 pub(crate) const DB: usize = 4;
 
-/// A web server that answers with its variable `ROUND`.
+/// A web server that responds with its `ROUND` variable.
 const SERVER: &str = "#!/usr/bin/python3
 import http.server, os
 class Round(http.server.BaseHTTPRequestHandler):
@@ -32,9 +32,9 @@ pub(crate) struct UpgradedFleet {
     /// Where `web-1` listens for the link `sql`.
     pub(crate) link: SocketAddr,
     echo: SocketAddr,
-    /// A port of `ams-1` and the HTTP ingress of `ams-2`, which both lead to the workload.
+    /// A port of `ams-1` and the HTTP ingress of `ams-2`, which both route to the workload.
     workload: [SocketAddr; 2],
-    /// The ports for writes on `web-1` and `db-1`.
+    /// The write ports on `web-1` and `db-1`.
     balancers: [SocketAddr; 2],
     databases: [MysqlNode; 2],
     /// How many rounds of changes were made.
@@ -66,7 +66,7 @@ impl UpgradedFleet {
         }
         let Self { link, echo, workload: [from, _], databases: [n0, n1], .. } = &fleet;
         let (program, port) = (fleet.hosts.path("api"), free_address().port());
-        // From level 2 on, an update waits until its revision is proven.
+        // From format level 2 on, an update waits until its revision is proven.
         let proof = if release == Release::Second { "" } else { "--prove-after 1" };
         for line in [
             format!("link add sql --from web-1={link} --to db-1={echo}"),
@@ -104,7 +104,7 @@ impl UpgradedFleet {
         }
     }
 
-    /// The link, the workload, the health server and the balancers serve, as the last round has left them.
+    /// Asserts that the link, the workload, the health server and the balancers work as the last round configured them.
     pub(crate) fn assert_serves(&self) {
         Flow::open(self.link);
         for address in self.workload {
@@ -122,7 +122,7 @@ impl UpgradedFleet {
         }
     }
 
-    /// Changes each capability on a control node, and sees the changes on every node.
+    /// Changes each capability through a control node, and checks that the changes reach every node.
     pub(crate) fn change_everything(&mut self, control: usize) {
         self.round += 1;
         let round = self.round;
@@ -137,7 +137,7 @@ impl UpgradedFleet {
         }
         change(format!("health server set shop --route round-{round}"));
         change(format!("workload set api --env ROUND={round}"));
-        // The balancers tell each other the new primary's epoch through the log.
+        // The balancers share the new primary's epoch through the log.
         for (index, database) in self.databases.iter().enumerate() {
             let mut says = database.says.lock().unwrap();
             let role = if index == round % 2 { "PRIMARY" } else { "SECONDARY" };
@@ -152,7 +152,7 @@ impl UpgradedFleet {
         self.assert_serves();
     }
 
-    /// Has `ams-1` or `ams-2` lead. A leader that steps down prefers the first of the others.
+    /// Makes `ams-1` or `ams-2` the leader. A leader that steps down prefers the first of the other nodes.
     pub(crate) fn elect(&self, control: usize) {
         eventually(&format!("{} leads", NAMES[control]), || {
             let leader = self.hosts.until(control, "control list", |list| list["leader"].is_u64())["leader"].clone();

@@ -1,4 +1,4 @@
-//! The HTTP ingress with clients that are idle, slow or too many.
+//! Tests the HTTP ingress with clients that are idle, slow or too numerous.
 
 use std::{
     fs,
@@ -16,7 +16,8 @@ use postroad_test_support::{
 
 const GET: &str = "GET / HTTP/1.1\r\nHost: a\r\n\r\n";
 
-/// For each line that it reads, it opens so many connections of a kind, makes a request on each and leaves them open.
+/// For each input line, this script opens that many connections of one kind, makes a request on each and leaves them
+/// open.
 const IDLE_CLIENTS: &str = r"
 import resource, socket, ssl, sys, time
 resource.setrlimit(resource.RLIMIT_NOFILE, (resource.getrlimit(resource.RLIMIT_NOFILE)[1],) * 2)
@@ -53,7 +54,7 @@ fn kibibytes(site: &IngressSite) -> f64 {
 fn an_idle_connection_holds_little_memory() {
     const BATCH: u32 = 200;
     const BATCHES: u32 = 5;
-    // The h2 crate keeps 28 KiB of buffers for as long as a connection lasts, of which a part is resident.
+    // The h2 crate keeps 28 KiB of buffers for the lifetime of a connection, part of which is resident.
     for (protocol, scheme, limit) in
         [("http/1.1", "http", 20.0), ("http/1.1", "https", 20.0), ("h2", "http", 40.0), ("h2", "https", 48.0)]
     {
@@ -73,7 +74,7 @@ fn an_idle_connection_holds_little_memory() {
             }
             kibibytes(&site)
         };
-        // The first ones also pay for the buffers that later ones use again.
+        // The first connections also allocate the buffers that later ones reuse.
         let before = open(2);
         let each = (open(BATCHES) - before) / f64::from(BATCH * BATCHES);
         drop(orders);
@@ -99,7 +100,7 @@ fn clients_that_do_not_read_hold_bounded_memory_and_are_given_up() {
     let each = (most - before) / f64::from(CLIENTS);
     println!("a client that does not read holds {each:.0} KiB");
     assert!(each < 1_024.0, "{each:.0} KiB");
-    // What was taken from the replica is in the node's memory, or in that of the kernel.
+    // Everything that was read from the replica is buffered in either the node or the kernel.
     for line in site.hosts.log(0).lines().filter(|line| line.contains("/endless")) {
         let bytes: u64 = line.split_whitespace().find_map(|field| field.strip_prefix("bytes=")?.parse().ok()).unwrap();
         assert!(bytes < 1 << 20, "{line}");
@@ -110,7 +111,7 @@ fn clients_that_do_not_read_hold_bounded_memory_and_are_given_up() {
 fn a_client_that_reads_slowly_and_steadily_is_not_given_up() {
     let Some(site) = IngressSite::start("client_timeout_seconds = 10") else { return };
     site.add("site", &["http://*"]);
-    // At 64 KiB/s, a send buffer of megabytes would have no room within the timeout.
+    // At 64 KiB/s, a send buffer of several megabytes would not become writable within the timeout.
     let mut tcp = site.send(1, "GET /endless HTTP/1.1\r\nHost: a\r\n\r\n");
     for _ in 0..250 {
         tcp.read_exact(&mut [0; 4 << 10]).unwrap();
@@ -132,7 +133,7 @@ fn a_full_node_says_so_and_idle_connections_make_room() {
     }
     eventually("there is room again", || (Answer::read(&mut site.send(5, GET)).status() == 200).then_some(()));
 
-    // A client that reads only after it has sent all must not find its connection reset.
+    // A client that only reads after it has sent its whole request must not get a connection reset.
     let large = "POST / HTTP/1.1\r\nHost: a\r\nContent-Length: 20000000\r\n\r\n".to_owned() + &"x".repeat(20_000_000);
     assert_eq!(Answer::read(&mut site.send(6, large)).status(), 413);
 }

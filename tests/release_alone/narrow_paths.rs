@@ -1,4 +1,4 @@
-//! Real programs on a network with an MTU of 1,280 that drops ICMP.
+//! Tests real programs on a network with an MTU of 1,280 that drops ICMP.
 
 use std::{
     fs,
@@ -20,13 +20,13 @@ const PATH: Path = Path { is_ipv6: false, has_icmp: false };
 const REDIS: u16 = 6_379;
 const RSYNC: u16 = 873;
 
-/// About 11 MB: more than the sockets hold for a subscriber, and less than the 32 MB at which Redis drops it.
+/// About 11 MB, which is more than a subscriber's sockets buffer and less than the 32 MB at which Redis disconnects it.
 const MESSAGES: usize = 30_000;
 
-/// PostgreSQL gets a row after so many messages.
+/// One row is inserted into PostgreSQL for this many messages.
 const MESSAGES_PER_ROW: usize = 100;
 
-/// rsync is held to 4 MB a second, which is enough for a lane, so this lasts for some seconds.
+/// rsync is limited to 4 MB per second, which is enough for a lane, so the transfer takes several seconds.
 const FILE_BYTES: usize = 40 << 20;
 
 #[test]
@@ -53,7 +53,7 @@ fn redis_postgres_and_rsync_go_on_while_a_subscriber_pauses_and_a_relay_is_kille
     let address = format!("postgres://admin@127.0.0.1:{}/postgres", postgres.port(0));
     let mut psql = start_client(&fleet, "psql", &["-XAtq", "-v", "ON_ERROR_STOP=1", &address]);
     let mut statements = psql.stdin.take().unwrap();
-    // A temporary table proves that it is one connection to the end.
+    // A temporary table proves that the same connection is used throughout.
     writeln!(statements, "BEGIN; CREATE TEMPORARY TABLE notes (note text);").unwrap();
     let mut rows = String::new();
     let mut publish = |number: usize| {
@@ -74,7 +74,7 @@ fn redis_postgres_and_rsync_go_on_while_a_subscriber_pauses_and_a_relay_is_kille
     fleet.kill_busiest_relay();
     (MESSAGES / 2..MESSAGES).for_each(&mut publish);
 
-    // The others finish while the subscriber has still read nothing.
+    // The other clients finish before the subscriber has read anything.
     writeln!(statements, "COMMIT; SELECT note FROM notes ORDER BY note;").unwrap();
     drop(statements);
     assert!(finish(psql) == rows, "PostgreSQL has other rows");
@@ -86,7 +86,7 @@ fn redis_postgres_and_rsync_go_on_while_a_subscriber_pauses_and_a_relay_is_kille
     fleet.assert_every_packet_has_fitted();
 }
 
-/// Every third message has 1 kB.
+/// Every third message is 1 kB long.
 fn message(number: usize) -> String {
     if number.is_multiple_of(3) { format!("{number:01000}") } else { number.to_string() }
 }
@@ -107,7 +107,7 @@ fn start_server(fleet: &NarrowFleet, port: u16, program: &str, arguments: &[&str
     server
 }
 
-/// If the test fails, the client ends with its input or its connection.
+/// If the test fails, the client exits when its input or its connection closes.
 fn start_client(fleet: &NarrowFleet, program: &str, arguments: &[&str]) -> Child {
     let mut command = fleet.hosts.networks().command(WEB, program);
     command.args(arguments).current_dir(fleet.hosts.path(""));

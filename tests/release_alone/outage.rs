@@ -1,4 +1,4 @@
-//! Nodes are upgraded while no control node answers.
+//! Tests upgrading nodes while no control node is reachable.
 
 use postroad_test_support::{
     clients::{Flow, echo_server, until_closed},

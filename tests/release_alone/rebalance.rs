@@ -1,4 +1,4 @@
-//! Rebalancing on real nodes after an upgrade.
+//! Tests rebalancing on real nodes after an upgrade.
 
 use std::{sync::Arc, time::Duration};
 
@@ -11,7 +11,7 @@ use postroad_test_support::{
 };
 use serde_json::Value;
 
-// The second release leaves a link on the nearest relay, though that is a local one and the link has no other.
+// The second release keeps a link on the nearest relay, even if that is a local relay and the link uses no other.
 #[test]
 fn an_upgrade_moves_a_link_from_the_local_relay_to_a_far_remote_one() {
     let mut hosts = hosts_of(Release::Second, 4);
@@ -25,7 +25,7 @@ fn an_upgrade_moves_a_link_from_the_local_relay_to_a_far_remote_one() {
     hosts.until(AMS, "status", |status| status["relays"]["ready"] == 2);
     let link = free_address();
     hosts.say(AMS, &format!("link add db --from web-1={link} --to db-1={} --spread 1", echo_server())).done();
-    // The flow is on this relay, and both are measured paths.
+    // The flow is on this relay, and both relays are measured paths.
     let is_on = |status: &Value, relay: &str| {
         has(&status["circuits"], |circuit| {
             let is_path = |name: &&str| has(&circuit["channels"], |it| it["name"] == *name && it["candidate"] == true);

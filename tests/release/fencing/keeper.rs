@@ -1,4 +1,4 @@
-//! The keeper of containers beside a real engine, which hangs whenever the keeper has to act.
+//! Tests the container keeper with a real engine that hangs whenever the keeper has to act.
 
 use std::{
     fs,
@@ -32,10 +32,10 @@ use rustix::process::{Pid, Signal, WaitOptions, kill_process, waitpid};
 
 use super::node::{IMAGE, Node, WORKLOAD, gated, is_alive, replica, status};
 
-/// It ignores its stop signal, and has a child in another session.
+/// A script that ignores its stop signal, and has a child in another session.
 const STUBBORN: &str = "trap '' TERM; setsid sleep 600 & while :; do sleep 1; done";
 
-/// Waits without using the processor, and still runs its traps at once.
+/// Waits without using CPU, but still runs its traps immediately.
 const IDLE: &str = "while :; do sleep 600 & wait $!; done";
 
 const STOPPED: ReplicaEnd = ReplicaEnd { cause: Cause::Kept, failure: None, kill: None };
@@ -98,7 +98,7 @@ fn a_stop_closes_the_gate_and_then_signals_and_kills(bed: &EngineBed) {
     keeper.order(Order::Kill);
     assert!(node.ended(&keeper).kill.is_some());
     assert!(!is_alive(stubborn.pid) && is_alive(outsider.pid));
-    // It has left its cgroup by now, and is about to become a zombie.
+    // The process has left its cgroup by now, and is about to become a zombie.
     assert_eq!(fs::read(format!("/proc/{}/cmdline", never_held.pid)).unwrap_or_default(), b"");
     node.engine.resume();
 
@@ -121,12 +121,12 @@ fn a_queued_start_runs_nothing(bed: &EngineBed) {
     assert_eq!(node.shared("late"), "");
 }
 
-/// Ends the node and then the replica's keeper, and returns the next node, which has not looked for replicas yet.
+/// Kills the node and then the replica's keeper. Returns a new node, which has not searched for replicas yet.
 fn kill_node_and_keeper<'a>(bed: &'a EngineBed, node: Node<'a>, start: &FenceStart) -> Node<'a> {
     let keeper = node.keeper_pid(start);
     drop(node);
     kill_process(keeper, Signal::KILL).unwrap();
-    // The test is the keeper's parent, and does what the host's first process would.
+    // The test is the keeper's parent, so it reaps the keeper as the host's init process would.
     bed.eventually("the keeper is gone", || waitpid(Some(keeper), WaitOptions::NOHANG).is_err());
     Node::start(bed.engine(0))
 }
@@ -164,7 +164,7 @@ fn the_next_node_kills_what_is_not_tied(bed: &EngineBed) {
     assert_eq!(fs::read(format!("/proc/{}/cmdline", running.pid)).unwrap_or_default(), b"");
     node.engine.resume();
 
-    // Without the tie, the keeper still sees the exit.
+    // The keeper detects the exit even if the container is not tied to it.
     let keeper = node.open(&FenceStart { is_tied: false, ..gated() });
     signal(&node.run(&keeper, IDLE), Signal::KILL);
     assert_eq!(node.ended(&keeper).failure.unwrap(), "its container has stopped");
@@ -181,12 +181,12 @@ fn a_tied_program_behaves_as_usual(bed: &EngineBed) {
     bed.eventually("the program has set its trap", || !node.shared("trapped").is_empty());
     signal(&one_off, Signal::KILL);
     bed.eventually("the one-off container is gone", || status(one_off.pid, "State").is_empty());
-    // A signal that a process has sent is no crash, and the first process of a namespace ignores it.
+    // A SIGSEGV sent by a process is not a crash, and the first process of a namespace ignores it.
     signal(&main, Signal::SEGV);
     signal(&main, Signal::STOP);
     bed.eventually("the program has stopped", || status(main.pid, "State").to_lowercase().starts_with('t'));
 
-    // The node and the engine go, and only the node returns.
+    // Both the node and the engine are killed, and only the node restarts.
     node.engine.kill();
     drop(node);
     let node = Node::start(bed.engine(0));
@@ -201,7 +201,7 @@ fn a_tied_program_behaves_as_usual(bed: &EngineBed) {
     node.engine.start();
 }
 
-/// The kernel shields the first process of a namespace from its own crash for as long as it is traced.
+/// While the first process of a namespace is traced, the kernel shields it from its own crash.
 fn a_crash_ends_a_tied_program(bed: &EngineBed) {
     let node = Node::start(bed.engine(0));
     let keeper = node.open(&gated());
@@ -223,7 +223,7 @@ fn nothing_runs_after_a_proof_in_the_middle_of_a_start(bed: &EngineBed) {
         let container = node.create(Some(&keeper), "while :; do echo >>/shared/beats; usleep 5000; done");
         let began = Instant::now();
         let mut starting = Some(node.engine.send("POST", &format!("/containers/{container}/start"), &[]).unwrap());
-        // The first round measures a start, and the others are spread over that time.
+        // The first round measures how long a start takes, and the other rounds spread their kills over that time.
         if round == 0 {
             assert_eq!(starting.take().unwrap().answer().unwrap().0, 204);
             whole = began.elapsed();
@@ -247,7 +247,7 @@ fn a_limit_that_is_not_in_force_is_reported() {
     let subject = FenceSubject::Gated { cgroup_driver: CgroupDriver::Cgroupfs, limits, secrets: Vec::new() };
     let keeper = node.open(&replica(subject));
     let process = node.run(&keeper, IDLE);
-    // Only version 2 can limit all containers together.
+    // Only cgroup version 2 can limit all containers together.
     let is_hybrid = node.engine.inside("/sys/fs/cgroup/unified").exists();
     assert_eq!(node.gap(&keeper).is_some_and(|gap| gap.contains("limits are not enforced")), is_hybrid);
     node.engine.run(&format!("docker update --pids-limit 20 {}", process.container));
@@ -317,7 +317,7 @@ fn an_original_is_held_given_back_killed_and_sealed() {
     assert!(node.wait(node.fence.find()).unwrap().is_empty());
     assert!(node.try_start(&first.container).unwrap_err().contains("frozen"));
     assert_eq!(node.fence.originals(), std::slice::from_ref(&workload));
-    // This process waits in a seal, as a start by crun does.
+    // This process blocks in a sealed cgroup, as a start by crun does.
     let seal = format!("/sys/fs/cgroup/docker/{}", second.container);
     let mut waiting = node.engine.command("sh").args(["-c", &format!("echo $$ >{seal}/cgroup.procs")]).spawn().unwrap();
     let events = node.engine.inside(&format!("{seal}/cgroup.events"));

@@ -1,4 +1,4 @@
-//! The test in the place of a host's node: it has the real fence, and creates the containers itself.
+//! Lets the test act as a host's node. It uses the real fence, and creates the containers itself.
 
 use std::{
     fs::{self, File},
@@ -35,15 +35,15 @@ pub(super) const WORKLOAD: &str = "my-shop";
 
 pub(super) type Keeper = Arc<dyn FenceHandle>;
 
-/// Dropping it is the node's crash.
+/// Dropping this simulates a crash of the node.
 pub(super) struct Node<'a> {
     pub(super) engine: &'a Engine,
     pub(super) fence: SystemFence,
-    /// Its threads see the host's files.
+    /// The runtime's threads see the host's file system.
     runtime: Runtime,
 }
 
-/// A replica without a deadline, whose epoch no other one has.
+/// A replica with a unique epoch and no deadline.
 pub(super) fn replica(subject: FenceSubject) -> FenceStart {
     static EPOCHS: AtomicU64 = AtomicU64::new(1);
     let epoch = Epoch(EPOCHS.fetch_add(1, Ordering::Relaxed));
@@ -51,14 +51,14 @@ pub(super) fn replica(subject: FenceSubject) -> FenceStart {
     FenceStart { replica: ReplicaId { workload: WORKLOAD.parse().unwrap(), epoch }, deadline, is_tied: true, subject }
 }
 
-/// The same behind a gate, with the secret file `key`.
+/// Like [`replica`], but behind a gate and with the secret file `key`.
 pub(super) fn gated() -> FenceStart {
     let secrets =
         vec![ReplicaSecret { place: SecretPlace::File("key".to_owned()), value: b"sesame".to_vec(), service: None }];
     replica(FenceSubject::Gated { cgroup_driver: CgroupDriver::Cgroupfs, limits: Limits::default(), secrets })
 }
 
-/// A line of `/proc/PID/status`; empty once the process is gone.
+/// A field of `/proc/PID/status`, or an empty string once the process is gone.
 pub(super) fn status(pid: u32, field: &str) -> String {
     let text = fs::read_to_string(format!("/proc/{pid}/status")).unwrap_or_default();
     text.lines().find_map(|line| line.strip_prefix(field)?.strip_prefix(':')).unwrap_or_default().trim().to_owned()
@@ -68,7 +68,7 @@ pub(super) fn is_alive(pid: u32) -> bool {
     status(pid, "State").chars().next().is_some_and(|state| !matches!(state, 'Z' | 'X'))
 }
 
-/// The pid in the file that a keeper has left for its node.
+/// Reads the keeper's pid from the record that it left for its node.
 pub(super) fn keeper_pid(record: PathBuf) -> Option<Pid> {
     let record: Value = serde_json::from_slice(&fs::read(record).ok()?).unwrap();
     Pid::from_raw(record["keeper"]["pid"].as_i64().unwrap() as i32)
@@ -77,7 +77,7 @@ pub(super) fn keeper_pid(record: PathBuf) -> Option<Pid> {
 impl<'a> Node<'a> {
     pub(super) fn start(engine: &'a Engine) -> Self {
         let host = engine.host_pid();
-        // The keeper begins with the host's files, and joins its cgroups of version 2 here.
+        // The keeper starts in the host's file system, and this script moves it into the host's version 2 cgroups.
         let postroad = paths::program();
         let script = format!(
             "#!/bin/sh\necho $$ >\"$(/usr/bin/findmnt -nft cgroup2 -o TARGET)/host/cgroup.procs\"\n\
@@ -122,8 +122,8 @@ impl<'a> Node<'a> {
         keeper_pid(self.engine.path(&format!("containers/{WORKLOAD}-{}.json", start.replica.epoch.0))).unwrap()
     }
 
-    /// Creates a container behind the keeper's gate, or an original, and returns its id. It has the test's directory
-    /// `shared` as `/shared`.
+    /// Creates a container behind the keeper's gate, or an original if there is no keeper, and returns its id. The
+    /// test's `shared` directory is mounted at `/shared`.
     #[track_caller]
     pub(super) fn create(&self, keeper: Option<&Keeper>, script: &str) -> String {
         let mut mounts = vec![json!({ "Type": "bind", "Source": self.engine.path("shared"), "Target": "/shared" })];
@@ -138,7 +138,7 @@ impl<'a> Node<'a> {
         answer["Id"].as_str().unwrap().to_owned()
     }
 
-    /// Has the engine start a container, and returns the refusal if it does not.
+    /// Asks the engine to start a container, and returns the engine's error if it fails.
     pub(super) fn try_start(&self, container: &str) -> Result<FirstProcess, String> {
         let (status, answer) = self.engine.api("POST", &format!("/containers/{container}/start"), &Value::Null);
         if status != 204 {
@@ -154,7 +154,7 @@ impl<'a> Node<'a> {
         self.try_start(&self.create(keeper, script)).unwrap()
     }
 
-    /// The same for one that it holds.
+    /// Creates and starts a container, and makes the keeper hold it.
     #[track_caller]
     pub(super) fn run(&self, keeper: &Keeper, script: &str) -> FirstProcess {
         let process = self.launch(Some(keeper), script);
@@ -162,7 +162,7 @@ impl<'a> Node<'a> {
         process
     }
 
-    /// A file that containers have in `/shared`; empty if there is none.
+    /// The contents of a file in the containers' `/shared`, or an empty string if it does not exist.
     pub(super) fn shared(&self, name: &str) -> String {
         fs::read_to_string(self.engine.path("shared").join(name)).unwrap_or_default()
     }

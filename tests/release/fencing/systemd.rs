@@ -1,4 +1,5 @@
-//! Containers on the usual host: systemd runs the node, the keepers and Docker, and makes Docker's cgroups.
+//! Tests containers on a typical host, where systemd runs the node, the keepers and Docker, and creates Docker's
+//! cgroups.
 
 use postroad_test_support::{
     engines::image::Image,
@@ -6,7 +7,7 @@ use postroad_test_support::{
     systemd::{INIT, Systemd},
 };
 
-/// The host may not change settings of the kernel, so its containers get no bridge.
+/// The host may not change kernel settings, so its containers get no bridge.
 const DOCKER: &str = "[Service]
 Type=notify
 ExecStart=/usr/sbin/dockerd --host unix:///run/test/engine.sock --data-root /srv/docker --bridge none --iptables=false \
@@ -39,7 +40,7 @@ fn a_replica_has_a_slice_and_an_original_is_sealed() {
     let slice = host.run(&format!("grep -oP '^0::/postroad.slice/\\K[^/]+' /proc/{pid}/cgroup"));
     assert!(slice.starts_with("postroad-my_api_"), "{slice}");
     host.until(&format!("systemctl show --value -p TasksMax {slice} | grep -x 50"));
-    // A shutdown leaves the containers to their keeper.
+    // A system shutdown must leave it to the keeper to stop the containers.
     let units = format!("postroad.slice {slice} $(grep -oP '^0::.*/\\K.*' /proc/{pid}/cgroup)");
     let conflicts = host.run(&format!("systemctl show -p Id,Conflicts {units}"));
     assert!(conflicts.contains(".scope") && !conflicts.contains("shutdown.target"), "{conflicts}");

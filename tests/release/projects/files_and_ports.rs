@@ -1,4 +1,5 @@
-//! What a project takes from its host, and what `workload check` says of that before and after `add`.
+//! Tests the host files and ports that a project uses, and what `workload check` reports about them before and after
+//! `add`.
 
 use std::fs;
 
@@ -27,7 +28,7 @@ fn write(bed: &EngineBed, name: &str, text: &str) -> String {
     path.display().to_string()
 }
 
-/// The flag for a project of `db` and `web`, of which `web` has these keys too.
+/// The flag for a project with the services `db` and `web`, where `web` has these additional keys.
 fn project(bed: &EngineBed, keys: &str) -> String {
     let text = format!("services: {{ db: {{ image: 'web:1' }}, web: {{ image: 'web:1', {keys} }} }}");
     format!("--compose {}", write(bed, "compose.yaml", &text))
@@ -166,7 +167,7 @@ fn a_rollback_of_a_project_to_a_pruned_image_gives_the_reason_at_once() {
     let files = |image: &str| write(&bed, "compose.yaml", &format!("services: {{ web: {{ image: '{image}' }} }}"));
     workload(&bed, &format!("add shop --compose {} --on ams-1 {SERVED}", files("web:1"))).done();
     workload(&bed, &format!("set shop --compose {}", files("new:1"))).done();
-    // A prune spares the image until the old container is gone.
+    // A prune keeps the image until the old container is gone.
     bed.eventually("the first image is gone", || {
         !engine
             .run("docker image prune --all --force >/dev/null; docker images --format {{.Repository}}")

@@ -1,5 +1,5 @@
-//! What people and their scripts count on under Compose: lasting containers, their names, `docker stop`, and a seed
-//! that runs once.
+//! Tests the Compose behavior that users and their scripts rely on: persistent containers, container names,
+//! `docker stop`, and a seeding job that runs only once.
 
 use std::{fs, thread::sleep, time::Duration};
 
@@ -61,7 +61,7 @@ fn blog(is_adopted: bool) -> Option<EngineBed> {
     Some(bed)
 }
 
-/// Waits until [`BLOG`] runs on a host, and for as long as a seed would take.
+/// Waits until [`BLOG`] is running on a host, and then for as long as the seeding job would take.
 #[track_caller]
 fn settles(bed: &EngineBed, host: usize) {
     bed.eventually("the blog runs", || {
@@ -81,7 +81,7 @@ fn rows(bed: &EngineBed, host: usize) -> String {
     rows.unwrap()
 }
 
-/// Ends the replica in each way that leaves it on its host, and checks something after each.
+/// Stops and restarts the replica in every way that keeps it on its host, and runs `check` after each.
 fn after_each_restart(bed: &mut EngineBed, check: impl Fn(&EngineBed, &str)) {
     bed.engine(0).restart();
     settles(bed, 0);
@@ -167,7 +167,7 @@ fn files_outside_volumes_outlast_the_engine_a_reboot_and_a_stop() {
 fn scripts_find_containers_and_networks_by_the_names_and_labels_of_compose() {
     for is_adopted in [false, true] {
         let Some(bed) = blog(is_adopted) else { return };
-        // Each service gets another container.
+        // This change gives each service a new container.
         workload(&bed, "set blog --env COLOR=red");
         settles(&bed, 0);
         let compose = format!("docker-compose --file {}", write(&bed, BLOG));
@@ -204,7 +204,7 @@ fn after_a_move_disable_leaves_an_ordinary_project_with_the_data() {
     let away = bed.engine(AWAY);
     remove(&bed, away);
     away.run(&format!("docker-compose --file {file} up --detach --pull never web"));
-    // Without its node, the engine starts only what has a restart policy.
+    // Without its node, the engine starts only the containers that have a restart policy.
     away.restart();
     bed.eventually("the database is back", || away.running() == ["blog-db"]);
     assert_eq!(rows(&bed, AWAY), "seeded");

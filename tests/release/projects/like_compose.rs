@@ -1,5 +1,6 @@
-//! One scenario under Compose alone and under Postroad. Each service writes to a journal when it starts, with what it
-//! was given, and which signal ends it. `days` does the same with seeded days of an operator.
+//! Runs the same scenario under plain Compose and under Postroad. Each service records in a journal when it starts,
+//! what configuration it received, and which signal stops it. `days` does the same with random sequences of operator
+//! actions.
 
 mod days;
 
@@ -7,7 +8,7 @@ use std::{fs, path::PathBuf, thread::sleep, time::Duration};
 
 use postroad_test_support::engines::{EngineBed, engine::compose_tool, image::Image};
 
-/// The pause before its last line shows a service that stops while another still needs it.
+/// The pause before the last journal line reveals a service that stops while another still depends on it.
 const SERVICE: &str = r#"note() { echo "$NAME $*" >>/journal/all; }
 for signal in TERM QUIT USR1; do trap "sleep 0.3; note got $signal; exit 0" $signal; done
 note starts: version $(cat /version), user $(id -u), host $(hostname), files $(ulimit -n), $(pwd), $COLOR
@@ -60,7 +61,7 @@ struct Scenario<'a> {
     bed: &'a EngineBed,
     owner: Owner,
     directory: PathBuf,
-    /// How many lines of the journal have been taken.
+    /// The number of journal lines that have been consumed.
     taken: usize,
 }
 
@@ -73,7 +74,7 @@ impl Scenario<'_> {
         self.bed.engine(0).run(&format!("cd {}; docker-compose {words}", self.directory.display()));
     }
 
-    /// Does the same with either tool.
+    /// Runs the equivalent command with whichever tool owns the project.
     fn order(&self, compose: &str, postroad: &str) {
         match self.owner {
             Owner::Compose if compose.is_empty() => {}
@@ -88,7 +89,7 @@ impl Scenario<'_> {
         fs::rename(draft, self.directory.join(format!("journal/exit-{service}"))).unwrap();
     }
 
-    /// The journal's new lines, once there are so many and a restart would have followed.
+    /// Returns the journal's new lines, after waiting for `count` of them and for any restart that might follow.
     fn lines(&mut self, count: usize) -> Vec<String> {
         let read = || fs::read_to_string(self.directory.join("journal/all")).unwrap();
         self.bed.eventually("the journal has grown", || read().lines().count() >= self.taken + count);

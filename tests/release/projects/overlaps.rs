@@ -1,4 +1,5 @@
-//! Services that are replaced beside their old containers, also behind the project's own nginx (AV-15).
+//! Tests services that are replaced while their old containers keep running, also behind the project's own nginx
+//! (AV-15).
 
 use std::fs;
 
@@ -25,7 +26,7 @@ const SHOP: &str = "services:
 const PROXY: &str =
     "  proxy: { image: 'nginx:1', depends_on: { app: { condition: service_started, restart: true } } }\n";
 
-/// It resolves `app` once, at its start.
+/// This nginx resolves `app` only once, on startup.
 const NGINX: &str = "daemon off;
 events {}
 http { server { listen 80; location / { proxy_pass http://app; } } }
@@ -88,7 +89,7 @@ impl Shop {
         self.bed.eventually(&format!("version {expected} answers"), || page().as_deref() == Ok(expected));
     }
 
-    /// Does something under requests, none of which may fail. Returns the versions that have answered.
+    /// Runs `work` under load, and asserts that no request fails. Returns the versions that responded.
     fn served_during(&self, work: impl FnOnce()) -> Vec<String> {
         let client = Client::start(self.bed.hosts.networks(), 0, PORT);
         work();
@@ -125,7 +126,7 @@ fn a_service_is_replaced_behind_nginx_from_its_original_and_a_bad_version_stays_
     });
     assert_eq!((served, shop.pid("app")), (vec!["2".to_owned()], app));
 
-    // The original's address is free, and the container gets that when it starts again.
+    // The original's address is free, so the container gets that address when it restarts.
     engine.run("docker restart shop-app-1");
     shop.await_page("2");
     shop.say("workload disable shop --on ams-1 --yes").done();

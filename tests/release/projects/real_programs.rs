@@ -1,4 +1,4 @@
-//! Django, PostgreSQL, Redis and a folder of uploads, in images made from Debian's packages, under writes.
+//! Tests Django, PostgreSQL, Redis and an uploads directory under write load, in images built from Debian packages.
 
 use std::{
     collections::BTreeSet,
@@ -24,7 +24,7 @@ const PACKAGES: &str = "gunicorn,postgresql,python3-django,python3-psycopg2,pyth
 /// The port that the project publishes.
 const PORT: u16 = 8080;
 
-/// `/write/N` is answered when all three stores have the number, and `/read` lists those that all three have.
+/// `/write/N` responds once all three stores have the number, and `/read` lists the numbers that are in all three.
 const APPLICATION: &str = "import os, django, redis
 from django.conf import settings
 from django.core.wsgi import get_wsgi_application
@@ -49,13 +49,13 @@ urlpatterns = [path('write/<int:number>', write), path('read', read), path('', l
 application = get_wsgi_application()
 ";
 
-/// As the usual image does, it makes a database where its volume is empty.
+/// Like the official image, this creates a database if its volume is empty.
 const POSTGRES: &str = "export PATH=$(echo /usr/lib/postgresql/*/bin):$PATH; chown postgres /data; chmod 700 /data
 as='setpriv --reuid postgres --regid postgres --clear-groups'
 [ -e /data/PG_VERSION ] || { $as initdb -D /data; echo 'host all all all trust' >>/data/pg_hba.conf; }
 exec $as postgres -D /data -h '*' -k /tmp";
 
-/// The volume of `cache` is the anonymous one of its image.
+/// `cache` uses the anonymous volume of its image.
 const PROJECT: &str = "services:
   db:
     image: postgres:15
@@ -79,7 +79,7 @@ volumes:
   database:
 ";
 
-/// What a client that writes all the time has seen.
+/// The results observed by a client that writes continuously.
 #[derive(Default)]
 struct Writes {
     acknowledged: BTreeSet<u64>,

@@ -1,4 +1,4 @@
-//! What reaches which service: the requests of an address, a secret, and the address from which a visitor comes.
+//! Tests which service receives an address's requests, a secret, and the client's source address.
 
 use std::{
     fs,
@@ -53,7 +53,7 @@ fn write(bed: &EngineBed, text: &str) -> String {
     path.display().to_string()
 }
 
-/// Adds [`SHOP`], and waits for its proof.
+/// Adds [`SHOP`], and waits until its revision is proven.
 fn add_shop(bed: &EngineBed, flags: &str) {
     bed.load(&Image::web("app:1", "app"));
     bed.load(&Image::web("api:1", "api").layer(&[("/v2/index.html", "api v2")]));
@@ -61,7 +61,7 @@ fn add_shop(bed: &EngineBed, flags: &str) {
     bed.hosts.until(0, "workload show shop", |shop| shop["status"]["rollout"]["state"] == "done");
 }
 
-/// The page that a host's ingress answers with within three seconds, or else curl's error.
+/// The page that a host's ingress returns within three seconds, or else curl's error.
 fn get(bed: &EngineBed, host: usize, name: &str, path: &str) -> String {
     let curl = format!("curl -sSf --max-time 3 --noproxy '*' -H 'Host: {name}' http://127.0.0.1{path}");
     bed.engine(host).try_run(&curl).unwrap_or_else(|error| error)

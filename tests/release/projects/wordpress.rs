@@ -1,5 +1,5 @@
-//! Debian's WordPress with nginx, php-fpm and MariaDB as a Compose project: it is deployed under requests, while a
-//! cron line dumps its database by `docker exec`.
+//! Runs Debian's WordPress with nginx, php-fpm and MariaDB as a Compose project. It is deployed under load, while a
+//! cron job dumps its database with `docker exec`.
 
 use std::{
     fs,
@@ -20,11 +20,11 @@ use postroad_test_support::{
 };
 use serde_json::json;
 
-/// `php` and `php8.2-fpm` are named because apt would otherwise give WordPress the module of Apache.
+/// `php` and `php8.2-fpm` are listed because apt would otherwise install the Apache module for WordPress.
 const PACKAGES: &str = "mariadb-client,mariadb-server-core,nginx,php,php-mysql,php-xml,php8.2-fpm,wordpress,\
                         wordpress-theme-twentytwentythree";
 
-/// `php` has a writable mount and no health check, as in most projects of WordPress.
+/// `php` has a writable mount and no health check, as in most WordPress projects.
 const PROJECT: &str = "services:
   db:
     image: mariadb:10
@@ -47,11 +47,11 @@ volumes:
   uploads:
 ";
 
-/// The command of a line in root's crontab, with the name that Compose gives the database's container.
+/// The command of a job in root's crontab. It uses the name that Compose gives the database container.
 const CRON_COMMAND: &str = "docker exec blog-db-1 mariadb-dump --single-transaction wordpress >blog.sql";
 
-/// It resolves `php` once, at its start. With buffers that an answer fills, an old worker of nginx 1.22 may exit in the
-/// middle of that answer, also without Postroad.
+/// This nginx resolves `php` only once, on startup. Its buffers are large because, if a response fills them, an old
+/// worker of nginx 1.22 may exit in the middle of that response, even without Postroad.
 const NGINX: &str = "user www-data;
 events {}
 http {
@@ -67,7 +67,7 @@ http {
 }
 ";
 
-/// `mariadb-install-db` leaves a database that exists as it is.
+/// `mariadb-install-db` leaves an existing database unchanged.
 const MARIADB: &str = "install -d -o nobody /run/mysqld
 mariadb-install-db --user=nobody --datadir=/data --skip-test-db --force
 exec mariadbd --user=nobody --datadir=/data --skip-name-resolve --init-file=/accounts.sql";
@@ -77,7 +77,7 @@ create user if not exists wordpress identified by 'press';
 grant all on wordpress.* to wordpress;
 ";
 
-/// A start takes so long that a gap cannot fall between two requests.
+/// The start is slow enough that any downtime cannot fall between two requests.
 const PHP_FPM: &str = "sleep 5; exec php-fpm8.2 --nodaemonize --fpm-config /fpm.conf";
 
 const POOL: &str = "[global]
@@ -90,7 +90,7 @@ pm = static
 pm.max_children = 4
 ";
 
-/// Debian's `wp-config.php` reads this, and calls the database and its user `wordpress`.
+/// Debian's `wp-config.php` reads this file, and uses `wordpress` as the name of the database and of its user.
 const CONFIG: &str = "<?php
 define('DB_HOST', 'db');
 define('DB_PASSWORD', 'press');
@@ -98,7 +98,7 @@ define('DISABLE_WP_CRON', true);
 define('WPMU_PLUGIN_DIR', '/srv');
 ";
 
-/// It names the version on each page, and keeps WordPress from sending requests and mail.
+/// This plugin prints the version on each page, and stops WordPress from sending requests and mail.
 const PLUGIN: &str = "<?php
 add_action('wp_footer', fn() => print('blog version VERSION'));
 add_filter('pre_http_request', fn() => new WP_Error('offline', 'The host has no route out.'));
@@ -108,7 +108,7 @@ add_filter('pre_wp_mail', '__return_false');
 const INSTALLATION: &str =
     "weblog_title=Blog&user_name=editor&admin_password=quill&admin_password2=quill&admin_email=editor@example.org";
 
-/// A call of XML-RPC, by which WordPress's own applications publish.
+/// The XML-RPC call that WordPress's own apps use to publish a post.
 const NEW_POST: &str = "<methodCall><methodName>wp.newPost</methodName><params>
 <param><value><int>1</int></value></param>
 <param><value><string>editor</string></value></param>
@@ -119,10 +119,10 @@ const NEW_POST: &str = "<methodCall><methodName>wp.newPost</methodName><params>
 </struct></value></param>
 </params></methodCall>";
 
-/// The time between two rounds of the reader, of the editor and of the cron line.
+/// The time between two rounds of the reader, the editor and the cron job.
 const PAUSE: Duration = Duration::from_millis(200);
 
-/// The site, and how often its reader, its editor and its cron line have succeeded.
+/// The site, and how often its reader, its editor and its cron job have succeeded.
 struct Blog {
     bed: EngineBed,
     pages: AtomicUsize,
@@ -131,13 +131,13 @@ struct Blog {
     failures: Mutex<Vec<String>>,
 }
 
-/// One round of the reader, the editor or the cron line.
+/// One round of the reader, the editor or the cron job.
 type Step = fn(&Blog) -> Result<(), String>;
 
 fn load_images(bed: &EngineBed) {
     let debian = Image::of_root("debian:1", fs::read(debian_root(PACKAGES)).unwrap());
     bed.load(&debian.renamed("mariadb:10").layer(&[("/accounts.sql", ACCOUNTS)]).script(MARIADB));
-    // The usual images of nginx and php-fpm have this stop signal.
+    // The official nginx and php-fpm images use this stop signal.
     let server = debian.set("StopSignal", json!("SIGQUIT"));
     bed.load(&server.renamed("nginx:1").script("exec nginx -g 'daemon off;'"));
     for (version, pool) in [("1", POOL), ("2", POOL), ("bad", "[www]\n")] {
@@ -148,7 +148,7 @@ fn load_images(bed: &EngineBed) {
     }
 }
 
-/// No title is the beginning of another.
+/// No title is a prefix of another.
 fn title(number: usize) -> String {
     format!("Letter {number} from the harbour")
 }
@@ -184,7 +184,7 @@ impl Blog {
         said
     }
 
-    /// A request through the ingress, which is a POST if it has a body. The answer must contain `expected`.
+    /// Sends a request through the ingress, as a POST if it has a body. The response must contain `expected`.
     fn request(&self, path: &str, body: Option<&str>, expected: &str) -> Result<(), String> {
         let mut curl = self.bed.engine(0).command("curl");
         curl.args(["-sS", "--fail-with-body", "--max-time", "60", "--noproxy", "*", "-H", "Host: blog.test"]);
@@ -209,13 +209,13 @@ impl Blog {
         self.request("/", None, "blog version")
     }
 
-    /// A good answer has the post's id as its parameter, and a fault has none.
+    /// A successful response has the post's id as its parameter, and a fault has no parameters.
     fn publish_post(&self) -> Result<(), String> {
         let call = NEW_POST.replace("TITLE", &title(self.posts.load(Ordering::Relaxed)));
         self.request("/xmlrpc.php", Some(&call), "<params>")
     }
 
-    /// The dump must have every post that WordPress had acknowledged before it began.
+    /// The dump must contain every post that WordPress acknowledged before the dump started.
     fn run_cron_line(&self) -> Result<(), String> {
         let engine = self.bed.engine(0);
         let published = self.posts.load(Ordering::Relaxed);
@@ -245,7 +245,7 @@ impl Blog {
         [&self.pages, &self.posts, &self.dumps].map(|count| count.load(Ordering::Relaxed))
     }
 
-    /// Whether each step has made a whole round since `before`. The first one that ended may have begun earlier.
+    /// Whether each step has completed a full round since `before`. The first round to finish may have started earlier.
     fn has_worked_since(&self, before: [usize; 3]) -> bool {
         self.counts().into_iter().zip(before).all(|(count, earlier)| count >= earlier + 2)
     }
@@ -256,7 +256,7 @@ impl Blog {
         assert!(failures.is_empty(), "{failures:#?}\n{}", self.bed.logs());
     }
 
-    /// Waits until only this version runs, under Compose's names, and until each step has worked with it.
+    /// Waits until only this version is running, under Compose's names, and each step has succeeded with it.
     #[track_caller]
     fn settle(&self, version: &str) {
         let names = ["blog-db-1", "blog-nginx-1", "blog-php-1"];
@@ -280,7 +280,7 @@ fn wordpress_is_deployed_without_a_failed_request_while_cron_dumps_its_database(
     blog.deploy("add", "1", "--on ams-1 --service nginx --port 80 --url http://blog.test --prove-after 10").done();
     blog.bed.hosts.say(0, "workload wait blog --timeout 300").done();
     blog.install();
-    // So every dump has a post to hold.
+    // Publish one post first, so that every dump contains at least one.
     blog.publish_post().unwrap();
     blog.posts.store(1, Ordering::Relaxed);
 
@@ -288,7 +288,7 @@ fn wordpress_is_deployed_without_a_failed_request_while_cron_dumps_its_database(
     let steps: [(Step, &AtomicUsize); 3] =
         [(Blog::read_page, &blog.pages), (Blog::publish_post, &blog.posts), (Blog::run_cron_line, &blog.dumps)];
     thread::scope(|scope| {
-        // The steps end when these are dropped, and so also after a panic.
+        // The steps stop when these senders are dropped, which also happens after a panic.
         let mut senders = Vec::new();
         for (step, successes) in steps {
             let (sender, receiver) = mpsc::channel();

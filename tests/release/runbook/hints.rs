@@ -1,4 +1,4 @@
-//! Three control nodes with a link and a strict workload lose hosts. The operator does only what the hints say.
+//! Three control nodes with a link and a strict workload lose hosts, and the operator recovers using only the hints.
 
 use std::fs;
 
@@ -19,7 +19,7 @@ fn advice(text: &str, beginning: &str) -> String {
     found.unwrap_or_else(|| panic!("{text:?} does not advise {beginning:?}"))
 }
 
-/// The hint of a problem, once the first host has it.
+/// Waits until the first host reports a problem, and returns its hint.
 #[track_caller]
 fn hint(hosts: &Hosts, code: &str) -> String {
     let find = |status: &Value| status["problems"].as_array()?.iter().find(|problem| problem["code"] == code).cloned();
@@ -27,7 +27,7 @@ fn hint(hosts: &Hosts, code: &str) -> String {
     find(&status).unwrap()["hint"].as_str().unwrap().to_owned()
 }
 
-/// What a command prints for people.
+/// The human-readable output of a command.
 fn text(hosts: &Hosts, host: usize, line: &str) -> String {
     let (variables, words): (Vec<&str>, Vec<&str>) =
         line.split_whitespace().partition(|word| word.starts_with("POSTROAD_"));
@@ -41,7 +41,7 @@ fn lose(hosts: &mut Hosts, host: usize) {
     fs::remove_dir_all(hosts.path(&format!("data-{host}"))).unwrap();
 }
 
-/// Runs `node re-enroll`, the command that it prints, and the steps that this one names.
+/// Runs `node re-enroll`, then the command that it prints, and then the next steps that this command lists.
 fn reenrol(hosts: &mut Hosts, host: usize, line: &str) {
     let token = hosts.until(0, line, |_| true);
     let next = text(hosts, host, &token["command"].as_str().unwrap().replace(" postroad ", " "));
@@ -50,7 +50,7 @@ fn reenrol(hosts: &mut Hosts, host: usize, line: &str) {
     hosts.promote(host, NAMES[host]).done();
 }
 
-/// New voters wait for the longest promise of the old ones, which outlasts the usual patience.
+/// New voters wait out the longest promise of the old voters, which exceeds the usual test timeout.
 fn await_replica(hosts: &Hosts) {
     let runs = || hosts.say(0, "workload show api").json["data"]["status"]["state"] == "running";
     for _ in 0..3 * PATIENCE.as_secs() {

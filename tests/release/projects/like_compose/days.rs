@@ -1,5 +1,5 @@
-//! Seeded days of an operator, done to one project under Compose and to the same under Postroad, on one host. Whatever
-//! differs after a step must be something that `workload check --compose` has named before.
+//! Applies random sequences of operator actions ("days") to the same project under Compose and under Postroad, on one
+//! host. Any difference after a step must have been reported beforehand by `workload check --compose`.
 
 use std::{
     collections::BTreeSet,
@@ -51,7 +51,7 @@ const LABELS: [&str; 7] = [
     "com.docker.compose.service",
 ];
 
-/// How long nothing has to happen before a step counts as over. A restart follows sooner.
+/// How long everything must stay unchanged before a step counts as finished. A restart would happen sooner.
 const QUIET: Duration = Duration::from_secs(5);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -60,13 +60,13 @@ enum Step {
     RestartEngine,
     Stop(&'static str),
     Start(&'static str),
-    /// It writes a file outside the volumes.
+    /// Writes a file outside the volumes.
     Exec(&'static str),
     Prune,
     Update,
 }
 
-/// Every day has each kind of step twice, in an order and with services that the seed draws.
+/// Every day has each kind of step twice. The random seed determines their order and their services.
 fn draw_day(seed: u64) -> Vec<Step> {
     let mut random = StdRng::seed_from_u64(seed);
     let mut day = Vec::new();
@@ -78,7 +78,7 @@ fn draw_day(seed: u64) -> Vec<Step> {
         while !left.is_empty() {
             day.push(left.remove(random.random_range(0..left.len())));
         }
-        // A prune would remove a stopped container, which nobody could start any more.
+        // Start the service first, because a prune would remove a stopped container, which then could not be started.
         day.extend([Step::Start(stopped), Step::Prune]);
     }
     day
@@ -86,10 +86,10 @@ fn draw_day(seed: u64) -> Vec<Step> {
 
 struct Pair {
     bed: EngineBed,
-    /// What `check` has named.
+    /// The differences that `check` reported.
     named: Vec<Value>,
     version: u32,
-    /// The seed and the steps so far, for the message of a failure.
+    /// The seed and the steps so far, for failure messages.
     story: String,
 }
 
@@ -118,7 +118,7 @@ impl Pair {
         said.done()
     }
 
-    /// Runs a command for both containers of a service, as a script would that knows Compose's names.
+    /// Runs a command on both containers of a service, like a script that relies on Compose's container names.
     fn for_both(&self, service: &str, verb: &str, rest: &str) {
         for project in [ALONE, MANAGED] {
             self.bed.engine(0).run(&format!("docker {verb} {project}-{service}-1 {rest}"));
@@ -141,7 +141,7 @@ impl Pair {
         }
     }
 
-    /// The names of a project's containers that run, without the project's own.
+    /// The names of a project's running containers, without the project prefix.
     fn running(&self, project: &str) -> BTreeSet<String> {
         let names = self.bed.engine(0).running();
         names.iter().filter_map(|name| name.strip_prefix(project)).map(str::to_owned).collect()
@@ -152,7 +152,7 @@ impl Pair {
         fs::read_to_string(self.bed.hosts.path(project).join("journal/starts")).unwrap_or_default()
     }
 
-    /// Waits until Postroad runs at least what Compose runs, and nothing happens any more.
+    /// Waits until Postroad runs at least what Compose runs, and nothing changes any more.
     fn settle(&self) {
         self.bed.hosts.until(0, &format!("workload show {MANAGED}"), |shown| {
             shown["status"]["state"].as_str().is_some_and(|state| state != "unknown")
@@ -172,7 +172,7 @@ impl Pair {
         });
     }
 
-    /// Whether `check` has named a difference of this kind, for this service or for the whole project.
+    /// Whether `check` reported a difference of this kind, for this service or for the whole project.
     fn is_named(&self, kind: &str, service: &str) -> bool {
         self.named.iter().any(|named| {
             let services = named["services"].as_array().unwrap();
@@ -180,8 +180,8 @@ impl Pair {
         })
     }
 
-    /// Compares which containers run, and how often each has started. Where Postroad may have started one more, Compose
-    /// gets the same, so that the next step begins with equal projects.
+    /// Compares which containers are running, and how often each has started. If Postroad was allowed to start an
+    /// additional one, it is also started under Compose, so that the next step starts from equal projects.
     fn compare_runs(&self, is_shutdown: bool, stopped: Option<&str>) {
         let expected = self.running(ALONE);
         let found = self.running(MANAGED);
@@ -219,7 +219,7 @@ impl Pair {
         }
     }
 
-    /// Compares the labels of two containers that run, and their files outside volumes.
+    /// Compares the labels of two running containers, and their files outside volumes.
     fn compare_containers(&self, service: &str, is_shutdown: bool) {
         let engine = self.bed.engine(0);
         let [expected, found] = [ALONE, MANAGED].map(|project| engine.inspect(&format!("{project}-{service}-1")));
@@ -230,7 +230,7 @@ impl Pair {
                 self.named.iter().any(|named| named["kind"] == "labels" && named["message"].to_string().contains(word));
             assert!(is_named || value(&found) == value(&expected), "{label} of {service} differs in {}", self.story);
         }
-        // The two files differ in the journal's path, and so do their hashes.
+        // The two files have different journal paths, and therefore different hashes.
         let hashed = engine.run(&format!("docker-compose --file {} config --hash {service}", self.write(MANAGED)));
         let hash = found["Config"]["Labels"]["com.docker.compose.config-hash"].as_str();
         assert_eq!(hash, hashed.split_whitespace().last(), "the hash of {service} differs in {}", self.story);
