@@ -1,5 +1,5 @@
-//! Every command that a message advises exists and is complete: each `postroad …` in a text of the source goes through
-//! the command line's own parser.
+//! Checks that every command that a message recommends exists and is complete. Each `postroad …` in a string literal is
+//! run through the real CLI parser.
 
 use std::path::Path;
 
@@ -7,7 +7,8 @@ use clap::{CommandFactory, Parser, error::ErrorKind};
 use postroad::cli::Cli;
 use postroad_test_support::{advised::commands, source};
 
-/// What may stand for braces in a text: a name, a number, an address, a pair of both, a role, nothing, or flags.
+/// Values that may replace a `{}` placeholder: a name, a number, an address, a name with an address, a role, nothing,
+/// or flags.
 const VALUES: &[&str] = &[
     "x",
     "1",
@@ -20,7 +21,7 @@ const VALUES: &[&str] = &[
     " --to x=127.0.0.1:1 --on x",
 ];
 
-/// Values in capitals, as people fill them in.
+/// Uppercase placeholders, and the values that a user would fill in.
 const PLACEHOLDERS: &[(&str, &str)] = &[
     ("HOST:PORT", "127.0.0.1:1"),
     ("ADDRESS:PORT", "127.0.0.1:1"),
@@ -35,17 +36,17 @@ const PLACEHOLDERS: &[(&str, &str)] = &[
     ("ROUTE", "x"),
 ];
 
-/// A text that the code goes on with: `postroad join` with its seeds.
+/// Commands that the code completes later, such as `postroad join` with its seed addresses.
 const CONTINUED: &[(&str, &str)] =
     &[("src/admin/api/tokens.rs", "join"), ("src/cli/deploy_key/lines.rs", "connect --key")];
 
-/// The texts of Rust code, without what belongs to tests, as a reader sees them: continued lines are one.
+/// The string literals of non-test Rust code as a user sees them, with continued lines joined.
 fn texts(source: &source::Source) -> Vec<(usize, String)> {
     let (mut found, mut open): (Vec<(usize, String)>, bool) = (Vec::new(), false);
     for line in source.lines.iter().filter(|line| !line.test && !line.raw.trim_start().starts_with("//")) {
         let mut text = String::new();
         for (raw, code) in line.raw.chars().zip(line.code.chars()) {
-            // What is blanked out is a text or a comment.
+            // Anything that is blanked out is a string literal or a comment.
             text.push(if raw == code && raw != ' ' { '\u{0}' } else { raw });
         }
         let text = text.trim_end().to_owned();
@@ -62,7 +63,7 @@ fn texts(source: &source::Source) -> Vec<(usize, String)> {
     found
 }
 
-/// The command line for each combination of what may stand for its braces.
+/// Expands a command line with every combination of values for its placeholders.
 fn filled(line: &str) -> Vec<String> {
     let mut lines = vec![String::new()];
     let mut rest = line;
@@ -75,7 +76,7 @@ fn filled(line: &str) -> Vec<String> {
     lines.iter().map(|line| format!("{line}{rest}")).collect()
 }
 
-/// Whether the words are a whole command, or name one: that then says by itself what it needs.
+/// Whether the words are a complete command, or just the name of one, which then reports what it needs.
 fn parses(words: &[&str]) -> bool {
     let line = PLACEHOLDERS.iter().fold(words.join(" "), |line, (placeholder, value)| line.replace(placeholder, value));
     let names = |error: &clap::Error| {
@@ -91,7 +92,7 @@ fn parses(words: &[&str]) -> bool {
     })
 }
 
-/// What is wrong with an advised command, if anything is. Prose may follow it: `postroad top shows it`.
+/// The problem with a recommended command, if any. Prose may follow the command, as in `postroad top shows it`.
 pub(crate) fn wrong(line: &str) -> Option<String> {
     let words: Vec<&str> = line.split_whitespace().collect();
     let root = Cli::command();

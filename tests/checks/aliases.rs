@@ -1,9 +1,10 @@
-//! Commands, flags and values of earlier releases mean what their present names do, and help shows only the present ones.
+//! Checks that command, flag and value names from earlier releases still work as aliases, and that help shows only the
+//! current names.
 
 use clap::Parser;
 use postroad::cli::Cli;
 
-/// What the parser makes of a command line: the command, or else the help or the error.
+/// Parses a command line, and returns either the command or the help or error text.
 fn parse(line: &str) -> Result<String, String> {
     let parsed = Cli::try_parse_from(["postroad"].into_iter().chain(line.split(' ')));
     parsed.map(|cli| format!("{cli:?}")).map_err(|error| error.to_string())
@@ -11,7 +12,7 @@ fn parse(line: &str) -> Result<String, String> {
 
 #[test]
 fn old_names_work_and_are_hidden() {
-    // The command, the line with `_` for the name, the old name and the present one.
+    // Each case has the command, the line with `_` in place of the name, the old name and the current name.
     for (command, line, old, present) in [
         ("workload add", "workload add api _ 3", "--copies", "--replicas"),
         ("workload set", "workload set api _ 3", "--copies", "--replicas"),

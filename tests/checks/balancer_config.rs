@@ -1,4 +1,4 @@
-//! The balancer's configuration for its operator: the program's exact errors, with their place.
+//! Tests the balancer's configuration from the operator's side, including the exact error messages and their locations.
 
 use std::{
     fs,
@@ -28,7 +28,7 @@ fn check(text: &str, mode: u32) -> (String, Option<i32>) {
     (said, output.status.code())
 }
 
-// DB-40: only rw, [nodes] and user are required.
+// DB-40: only `rw`, `[nodes]` and `user` are required.
 #[test]
 fn the_least_configuration_is_enough() {
     assert_eq!(check(MINIMAL, 0o600), ("proxy.toml: nothing is wrong; 1 nodes\n".to_owned(), Some(0)));
@@ -41,8 +41,9 @@ fn a_check_with_warnings_does_not_say_that_nothing_is_wrong() {
     assert!(said.ends_with("proxy.toml: no error, but 1 warning; 1 nodes\n") && status == Some(0), "{said}");
 }
 
-// DB-46: a syntax error, an unknown key, a value out of bounds: each with line and column.
-// DB-40 takes five tests: errors (here); the start; what is required; the warning; the variable and a relative path.
+// DB-46: syntax errors, unknown keys and out-of-range values are each reported with line and column.
+// DB-40 is covered by five tests: errors (here); the start; what is required; the warning; the variable and a relative
+// path.
 #[test]
 fn errors_have_line_and_column() {
     let with = |more: &str| format!("{MINIMAL}{more}");
@@ -133,7 +134,7 @@ fn mysql_is_told_of_the_setting_that_it_needs() {
     assert!(said.contains("set [routing] proxy_protocol = false") && status == Some(0), "{said}");
 }
 
-// DB-35, with `mariadb_sees_the_clients_address_and_a_failover_with_an_epoch_is_followed`.
+// DB-35, together with `mariadb_sees_the_clients_address_and_a_failover_with_an_epoch_is_followed`.
 #[test]
 fn missing_proxy_headers_cause_a_warning() {
     let text = format!("{MINIMAL}[routing]\nproxy_protocol = false\n");
@@ -145,7 +146,7 @@ fn missing_proxy_headers_cause_a_warning() {
 }
 
 // Every key is in the example, which is valid once its lines are uncommented.
-// DB-45 takes three tests: the keys and defaults (here); the options; limits of 0.
+// DB-45 is covered by three tests: the keys and defaults (here); the options; limits of 0.
 #[test]
 fn the_example_is_a_configuration() {
     let directory = tempfile::tempdir().unwrap();
@@ -169,7 +170,7 @@ fn the_example_is_a_configuration() {
     assert_eq!(status, Some(0), "{said}");
 }
 
-// There is no balancer to answer.
+// No balancer is listening on this address.
 #[test]
 fn a_balancer_that_does_not_run_is_reported() {
     let directory = tempfile::tempdir().unwrap();
@@ -183,7 +184,7 @@ fn a_balancer_that_does_not_run_is_reported() {
     assert_eq!(output.status.code(), Some(1));
 }
 
-// DB-47: its limits are in the manual and in the command's help.
+// DB-47: the balancer's limits are documented in the manual and in the command's help.
 #[test]
 fn its_limits_are_documented() {
     let directory = tempfile::tempdir().unwrap();

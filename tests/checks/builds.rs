@@ -1,4 +1,5 @@
-//! What the README's commands build and run: every library once, no planted defect in what is installed, and a part of the tests.
+//! Checks what the README's commands build and run. Every library is built once, installed binaries contain no planted
+//! defects, and only part of the tests is run.
 
 use std::{collections::BTreeSet, fs, io::Write as _, path::Path, process::Command};
 
@@ -29,7 +30,7 @@ fn the_tests_compile_no_library_of_the_demo_again() {
     assert!(changed.is_empty(), "the tests add features to these, so ask for those everywhere: {changed:#?}");
 }
 
-// `tests/release/package.rs` looks into the packaged programs themselves.
+// `tests/release/package.rs` inspects the packaged binaries themselves.
 #[test]
 fn nothing_turns_planted_defects_on_in_a_release_build() {
     let all = crates(&["--edges", "normal,build,dev", "--workspace"]);
@@ -45,7 +46,7 @@ fn nothing_turns_planted_defects_on_in_a_release_build() {
     }
 }
 
-/// The top-level modules and tests of a test program.
+/// The top-level modules and tests of a test binary.
 fn top_level_names(source: &str) -> Vec<&str> {
     let mut names = Vec::new();
     let mut previous = "";
@@ -79,7 +80,7 @@ fn every_test_that_cargo_leaves_out_is_in_one_area() {
         for target in manifest["test"].as_array_of_tables().unwrap() {
             let name = target["name"].as_str().unwrap();
             left_out.push(name.to_owned());
-            // CI itself runs all of this program.
+            // CI runs this whole test binary directly.
             if name == "alone" {
                 continue;
             }
@@ -91,7 +92,7 @@ fn every_test_that_cargo_leaves_out_is_in_one_area() {
             assert_eq!(listed, top_level_names(&source), "list each module of {name} once in .ci/areas");
         }
     }
-    // The harness hides what a passing test prints with `eprintln!`.
+    // The test harness hides the `eprintln!` output of a passing test, so write to stderr directly.
     let advice = format!(
         "\nnote: plain `cargo test` leaves out the slow tests ({}).\n      \
          `.ci/run` and `.ci/run release` run them; see docs/development.md.\n",

@@ -1,4 +1,5 @@
-//! The configuration for its users: the program's exact output for each case, the order of sources, the example.
+//! Tests the configuration from the user's side: the exact output for each case, the precedence of sources, and the
+//! example.
 
 mod files;
 mod folder;
@@ -19,7 +20,7 @@ fn cases() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/cases/config")
 }
 
-/// Runs the program among the cases, with nothing of this machine's environment.
+/// Runs the binary in the directory of the test cases, without inheriting this machine's environment.
 fn postroad(arguments: &[&str]) -> Output {
     let mut command = Command::new(paths::program());
     command.args(arguments).current_dir(cases()).env_clear().env("HOME", "/nonexistent").output().unwrap()

@@ -1,4 +1,5 @@
-//! The manual agrees with the program: the reference is generated from it, and commands, links and metrics are checked.
+//! Checks that the manual matches the binary. The reference is generated from the code, and commands, links and metrics
+//! are verified.
 //!
 //! `POSTROAD_DOCS=write cargo test --workspace --test checks docs` rewrites the pages in `docs/reference/`.
 

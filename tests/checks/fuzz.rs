@@ -1,5 +1,6 @@
-//! The fuzz targets without libFuzzer: each gets some thousand inputs, nearly valid and random ones, the same in
-//! every run. No panic, no broken promise, and no memory beyond a bound. `tests/fuzz/` has the same with coverage.
+//! Runs the fuzz targets without libFuzzer. Each gets a few thousand deterministic inputs, both nearly valid and
+//! random. A target must not panic, violate an invariant or exceed the memory limit. `tests/fuzz/` runs the same
+//! targets with coverage guidance.
 
 mod stored;
 
@@ -11,13 +12,14 @@ use postroad_fuzz_targets::{
 };
 use postroad_test_support::again;
 
-/// Memory of this process that no input may exceed: the largest message in memory, twice, and the tests themselves.
+/// The memory limit for this process. It allows for two copies of the largest decoded message, and for the tests
+/// themselves.
 const RESIDENT_MAX: u64 = 400 << 20;
 
-/// Names the one target that a process is for.
+/// Selects the single target that a child process runs.
 const TARGET_VARIABLE: &str = "POSTROAD_TEST_FUZZ_TARGET";
 
-/// Numbers that look random and repeat.
+/// A deterministic pseudorandom number generator.
 struct Numbers(u64);
 
 impl Numbers {
@@ -38,10 +40,10 @@ impl Numbers {
     }
 }
 
-/// Writes seeds as the corpus of the target `T`, if `.ci/fuzz` asks for that.
+/// Writes the seeds as the corpus of the target `T`, if `.ci/fuzz` requests that.
 fn write_corpus<T>(seeds: &[Vec<u8>]) {
     let Some(corpus) = env::var_os("POSTROAD_FUZZ_CORPUS") else { return };
-    // A target is the function `run` of a module with its name.
+    // A target is the `run` function of the module with the target's name.
     let directory = PathBuf::from(corpus).join(type_name::<T>().rsplit("::").nth(1).unwrap());
     fs::create_dir_all(&directory).unwrap();
     let is_read = |seed: &&Vec<u8>| !directory.ends_with("wire") || wire::READERS[usize::from(seed[0])](&seed[1..]);
@@ -50,7 +52,7 @@ fn write_corpus<T>(seeds: &[Vec<u8>]) {
     }
 }
 
-/// Runs a target in a process of its own. In this one, the peak of memory depends on which other checks run at the time.
+/// Runs a target in its own process, because the peak memory of this process depends on which other checks are running.
 fn fuzz<T: Fn(&[u8]) + panic::RefUnwindSafe>(target: T, seeds: &[Vec<u8>], count: usize) {
     let name = type_name::<T>();
     let Some(wanted) = env::var_os(TARGET_VARIABLE) else {
@@ -62,7 +64,7 @@ fn fuzz<T: Fn(&[u8]) + panic::RefUnwindSafe>(target: T, seeds: &[Vec<u8>], count
     }
 }
 
-/// Runs a target on so many inputs: the seeds, edits of them, and random bytes.
+/// Runs a target on `count` inputs: the seeds, mutations of them, and random bytes.
 fn run_inputs<T: Fn(&[u8]) + panic::RefUnwindSafe>(target: T, seeds: &[Vec<u8>], count: usize) {
     write_corpus::<T>(seeds);
     let mut numbers = Numbers(0x9e37_79b9_7f4a_7c15);
@@ -87,7 +89,7 @@ fn run_inputs<T: Fn(&[u8]) + panic::RefUnwindSafe>(target: T, seeds: &[Vec<u8>],
     assert!(peak << 10 < RESIDENT_MAX, "{peak} KiB resident at the peak");
 }
 
-/// The golden messages, each as every kind of message: the first byte of an input says which.
+/// The golden messages, each combined with every message kind. The first byte of an input selects the kind.
 fn messages() -> Vec<Vec<u8>> {
     let lines = include_str!("../../cluster/tests/golden.txt").lines().filter(|line| !line.starts_with('#'));
     let messages = lines.filter_map(|line| line.split_once(' ')).map(|(_, hex)| {
@@ -107,7 +109,7 @@ fn messages_of_every_protocol() {
     fuzz(wire::run, &seeds, 60_000);
 }
 
-// A few bytes may claim to be a list of billions: no memory is allocated for missing elements.
+// A few bytes may claim to be a list of billions of elements. No memory may be allocated for the missing elements.
 #[test]
 fn lengths_are_only_claims() {
     let mut seeds = Vec::new();
@@ -195,7 +197,7 @@ fn journals_of_standbys() {
     fuzz(copier_journal::run, &copier_journal::seeds(), 1_500);
 }
 
-// `fuzz` leaves only the first hundred seeds as they are.
+// `fuzz` runs only the first hundred seeds unmodified, so run all of them here.
 #[test]
 fn a_journal_is_recovered_or_refused_at_every_moment() {
     for seed in copier_journal::seeds() {

@@ -1,4 +1,5 @@
-//! Checks that start no cluster: of the sources, the texts, the configuration and the decoders.
+//! Checks that do not start a cluster. They cover the source code, the messages and docs, the configuration and the
+//! decoders.
 
 mod advice;
 mod aliases;

@@ -1,4 +1,4 @@
-//! The rules see a file as they should: without its comments and texts, and with its tests marked.
+//! Tests the source parser of the lint rules, which blanks out comments and string literals and marks test code.
 
 use postroad_test_support::source::{Source, blank, test_modules};
 

@@ -1,4 +1,5 @@
-//! The files beside a node's databases that earlier releases wrote. The simulation tests the databases.
+//! Tests that the files that earlier releases wrote next to a node's databases are still readable. The simulation tests
+//! cover the databases.
 
 use std::{
     fs,
@@ -87,7 +88,7 @@ async fn a_copy_that_an_earlier_release_held_is_restored() {
 
         let mut restore = Restore::begin(&mut site, &files).await.unwrap();
         restore.fetch(&files, Source::Own { taken: held.taken }).await.unwrap();
-        // The files belong to root, and only root can restore their owner.
+        // The files belong to root, and only root can restore their ownership.
         if !geteuid().is_root() {
             return skip("writing the restored files needs root");
         }
@@ -99,7 +100,7 @@ async fn a_copy_that_an_earlier_release_held_is_restored() {
     assert!(restored >= 1);
 }
 
-/// By these files an upgraded node finds the replicas that still run.
+/// An upgraded node uses these files to find the replicas that are still running.
 #[test]
 fn the_records_of_keepers_of_earlier_releases_are_read() {
     let releases = releases();

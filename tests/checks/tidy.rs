@@ -1,4 +1,4 @@
-//! Style and the import law as a test: each failure says where, what, why and what to do.
+//! Enforces the style and import rules. Each failure reports the location, the problem, the reason and the fix.
 
 mod dialect;
 mod order;
@@ -14,7 +14,7 @@ use rules::{
     MANIFEST_EXCEPTIONS, OLD_WORD_FILES, OLD_WORDS, RULE_FILES, WIRE_NAMES,
 };
 
-/// One breach of a rule.
+/// One violation of a rule.
 struct Breach {
     path: String,
     line: usize,
@@ -38,7 +38,7 @@ fn begins(path: &str, beginnings: &[&str]) -> bool {
     beginnings.iter().any(|beginning| path.starts_with(beginning))
 }
 
-/// Where `word` stands in `code` as a word of its own, not as the end of a longer path or name.
+/// Whether `word` appears in `code` as a whole word, and not as part of a longer name.
 fn stands(code: &str, word: &str) -> bool {
     code.match_indices(word).any(|(at, _)| {
         let before = code[..at].chars().next_back();
@@ -49,7 +49,7 @@ fn stands(code: &str, word: &str) -> bool {
     })
 }
 
-/// Whether a line names the crate `library`: as the beginning of a path, or in a `use`.
+/// Whether a line refers to the crate `library`, either at the start of a path or in a `use`.
 fn names_crate(code: &str, library: &str) -> bool {
     let name = library.replace('-', "_");
     code.match_indices(&name).any(|(at, _)| {
@@ -79,7 +79,7 @@ fn imports(source: &Source) -> Vec<Breach> {
     found
 }
 
-/// The import law in a crate's manifest. Its development dependencies are for tests, which may look under the hood.
+/// Checks the import rules in a crate's manifest. Development dependencies are exempt, because tests may use internals.
 fn edges(source: &Source) -> Vec<Breach> {
     let mut found = Vec::new();
     let mut section = "";
@@ -107,7 +107,7 @@ fn bans(source: &Source) -> Vec<Breach> {
     let mut found = Vec::new();
     for ban in BANS.iter().filter(|ban| begins(&source.path, ban.within) && !begins(&source.path, ban.except)) {
         for line in source.lines.iter().filter(|line| !line.test && stands(&line.code, ban.word)) {
-            // What a constant would panic with, the compiler says.
+            // A panic in a constant is a compile-time error.
             if line.code.contains("const ") && ban.word == ".unwrap()" {
                 continue;
             }
@@ -165,7 +165,7 @@ fn shape(source: &Source) -> Vec<Breach> {
     found
 }
 
-/// Contexts that hand their owner too much.
+/// Finds context structs that expose too much to their owner.
 fn contexts(source: &Source) -> Vec<Breach> {
     let mut found = Vec::new();
     for (at, line) in source.lines.iter().enumerate().filter(|(_, line)| !line.test && line.code.ends_with('{')) {
@@ -210,7 +210,7 @@ fn unsafety(source: &Source) -> Vec<Breach> {
     found
 }
 
-/// Files that tests share by `#[path]`, and the unused code that this makes them allow.
+/// Finds files that tests share through `#[path]`, and the dead code allowances that this requires.
 fn included_files(source: &Source) -> Vec<Breach> {
     let mut found = Vec::new();
     if !source.path.starts_with("tests/") || source.path == INCLUDES_PRODUCT_FILES {
@@ -230,7 +230,7 @@ fn included_files(source: &Source) -> Vec<Breach> {
     found
 }
 
-/// Modules and functions that a `pub use` passes on under another name. Only a released name may be kept that way.
+/// Finds modules and functions that a `pub use` re-exports under another name. That is only allowed for released names.
 fn renamed_exports(source: &Source) -> Vec<Breach> {
     let mut found = Vec::new();
     if source.path.ends_with("/deprecated.rs") {
@@ -245,7 +245,7 @@ fn renamed_exports(source: &Source) -> Vec<Breach> {
         let words: Vec<&str> = code.split(|letter| !in_word(letter)).filter(|word| !word.is_empty()).collect();
         for window in words.windows(3) {
             let &[name, "as", alias] = window else { continue };
-            // A crate of ours may be passed on under the name of its folder.
+            // One of our crates may be re-exported under the name of its folder.
             let is_folder = name.strip_prefix("postroad_") == Some(alias);
             if is_export && alias.starts_with(char::is_lowercase) && !is_folder {
                 let what = format!("`{name}` is exported as `{alias}`");
@@ -260,7 +260,7 @@ fn renamed_exports(source: &Source) -> Vec<Breach> {
     found
 }
 
-/// Everything that is wrong with a file.
+/// All rule violations in a file.
 fn check(source: &Source) -> Vec<Breach> {
     let mut found = left_over(source);
     found.extend(old_words(source));
@@ -290,7 +290,8 @@ fn every_crate_has_a_clippy_file_of_its_own() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
     for source in source::all(root).iter().filter(|source| source.path.ends_with("Cargo.toml")) {
         let directory = source.path.trim_end_matches("Cargo.toml");
-        // Clippy takes the nearest one upwards, which is right only for the crates of the program itself.
+        // Clippy uses the nearest `clippy.toml` in a parent directory, which is only correct for the binary's own
+        // crates.
         let needed = !begins(directory, &["src/", "tests/"]);
         assert!(!needed || root.join(directory).join("clippy.toml").exists(), "{directory} has no clippy.toml");
     }
@@ -344,7 +345,7 @@ fn each_rule_catches_its_fault() {
         (&[("actors/runtime/src/new.rs", "X")], "`new` has no place"),
         (&[("src/cli/a/b.rs", "use crate::cli::c::X;"), ("src/cli/c.rs", "use super::a::b::Y;")], "between folders"),
         (
-            // Whoever imports what `a.rs` only passes on means the file that it is from.
+            // Importing an item that `a.rs` only re-exports counts as importing the file that defines it.
             &[
                 ("src/cli/a.rs", "pub use self::b::X;"),
                 ("src/cli/a/b.rs", "use crate::cli::c::Y;"),
@@ -395,7 +396,7 @@ fn what_is_allowed_passes() {
         let said: Vec<String> = check(&Source::new(path, text, &[])).iter().map(ToString::to_string).collect();
         assert!(said.is_empty(), "{path} {text:?}: {said:?}");
     }
-    // A list of pages is no circle, though each page knows the list's file.
+    // A list of pages is not a cycle, although each page imports the list's file.
     let pages = [("src/cli/a.rs", "list(&[super::b::c::PAGE]);"), ("src/cli/b/c.rs", "use crate::cli::a::Page;")];
     let sources = pages.map(|(path, text)| Source::new(path, text, &[]));
     assert_eq!(order::order(&sources).len(), 0);
@@ -409,7 +410,7 @@ fn the_actors_of_a_capability_name_the_decisions_of_no_other() {
         ("actors/src/workload/a.rs", "fn a() { postroad_cluster::relays::link::route(); }", true),
         ("actors/src/new/a.rs", "use postroad_cluster::relays;", true),
         ("actors/src/relays/a.rs", "use postroad_cluster::{id::Name, relays::link::Link};", false),
-        // What puts the capabilities together knows them all.
+        // The code that assembles the capabilities may import all of them.
         ("actors/src/components.rs", "use postroad_cluster::{relays::A, workload::B};", false),
         ("actors/src/control/a.rs", "use postroad_cluster::relays::grant::Grant;", false),
     ] {

@@ -1,4 +1,4 @@
-//! In which order a host tidies up, backs up and restores.
+//! Tests the order in which a host cleans up, backs up and restores.
 
 use std::time::Duration;
 
@@ -50,7 +50,7 @@ fn on(archivist: &mut Archivist, event: Event) -> Vec<Effect> {
     effects
 }
 
-/// An archivist that has just started. It always tidies up first.
+/// An archivist that has just started. It always cleans up first.
 fn started() -> Archivist {
     let mut archivist = Archivist::default();
     assert_eq!(on(&mut archivist, Event::Timer), [Effect::Tidy]);

@@ -1,4 +1,4 @@
-//! What a host does with its view of a workload's data.
+//! Tests how a host's custodian reacts to its view of a workload's data.
 
 use std::time::Duration;
 
@@ -30,7 +30,7 @@ const LAST: Generation = Generation { term: 10, counter: 7 };
 const START: WallTime = WallTime(1_800_000_000_000);
 const EVERY: Duration = Duration::from_mins(5);
 
-/// A owns the data since term 10, and B stands by.
+/// A has owned the data since term 10, and B is the standby.
 fn view(change: impl FnOnce(&mut Ownership)) -> DataView {
     let mut ownership = Ownership { is_recorded: true, standby: Some(B), ..Ownership::new(A, Version(10)) };
     change(&mut ownership);
@@ -104,7 +104,7 @@ impl Host {
         host
     }
 
-    /// A, at rest after a copy.
+    /// Host A, idle after a copy.
     fn owner() -> Self {
         let mut host = Self::new(A, Some(view(|_| {})), Some(with_copy(OWNER, START, None)));
         host.done(host.record);
@@ -148,7 +148,7 @@ impl Host {
         self.end(Outcome::Failed { kind, reason: "why".to_owned() })
     }
 
-    /// Lets the timer run out, and says how long that took.
+    /// Advances time until the timer fires, and returns how long that took.
     fn wait(&mut self) -> Duration {
         let at = self.timer.take().expect("a timer is set");
         let waited = at.duration_since(self.turn.now);
@@ -172,7 +172,7 @@ impl Host {
     }
 }
 
-/// A custodian after one more event, and the effects of that event.
+/// Applies one event to a clone of a custodian, and returns the clone and the effects.
 fn after(custodian: &Custodian, event: Event) -> (Custodian, Vec<Effect>) {
     let mut custodian = custodian.clone();
     let mut effects = Vec::new();
@@ -462,7 +462,7 @@ fn a_move_replaces_a_copy_and_sends_its_rest_only_during_the_stop() {
     host.done(Some(with_copy(OWNER, host.turn.wall, Some(MOVE))));
     assert_eq!((host.job, host.trouble(), host.may_start()), (None, None, false));
 
-    // Its files are not those that it has sent, so it keeps them.
+    // The host's files differ from those that it sent, so it keeps them.
     host.see(passed(Origin::Moved(LAST), |_| {}));
     host.fail(TroubleKind::Occupied);
     assert_eq!(host.job, Some(Job::StepDown { term: 20 }));

@@ -1,4 +1,4 @@
-//! Servers in the agreed state: every refusal by its code, what a vote changes, and what nodes see of it.
+//! Tests health servers in the cluster state: every rejection with its code, the effect of a vote, and the nodes' view.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -30,7 +30,7 @@ fn name(text: &str) -> Name {
     text.parse().unwrap()
 }
 
-/// A cluster of the control node 1 and the node 2.
+/// A cluster with the control node 1 and the plain node 2.
 struct Fleet {
     state: ClusterState,
     index: u64,
@@ -167,7 +167,7 @@ fn a_server_has_many_routes_within_the_limit_of_all() {
     assert!(fleet.health(set(199)).refusal().is_none());
 }
 
-// MH-20, MH-21: bad servers leave their routes, marked ones are last, and a route is never empty.
+// MH-20, MH-21: unhealthy servers are removed from their routes, marked servers come last, and a route is never empty.
 #[test]
 fn a_route_serves_the_best_that_there_is() {
     let mut fleet = Fleet::new();
@@ -191,7 +191,7 @@ fn a_route_serves_the_best_that_there_is() {
     fleet.judge("nyc", Some(Verdict::Blocked), false);
     assert_eq!(served(&fleet), [("nyc".to_owned(), false, Some(Verdict::Blocked))]);
 
-    // Another address is another service: what was found says nothing of it.
+    // A new address means a different service, so earlier findings do not apply to it.
     let changed = fleet.state.health.servers[&name("fra")].changed;
     fleet.health(HealthAction::Set { name: name("fra"), spec: Box::new(server("fra-2:443")), changed });
     assert_eq!(served(&fleet), [new("fra")]);
@@ -207,7 +207,7 @@ fn a_route_serves_the_best_that_there_is() {
     assert_eq!(served(&fleet), [new("fra")], "a vote about the former address is outdated");
 }
 
-// Each change is an event with its evidence. A server that comes and goes has a share of the audit alone.
+// Each change is an event with its evidence. A flapping server can only fill a limited share of the audit log.
 #[test]
 fn verdicts_are_events_and_leave_room_for_what_people_did() {
     let mut fleet = Fleet::new();
@@ -262,6 +262,6 @@ fn the_longest_records_fit_into_one_message() {
     let servers: BTreeMap<_, _> = (0..SERVERS_MAX).map(|number| (long(number), record(number))).collect();
     let bytes =
         codec::encode(&HealthRecords { servers, events: vec![event; EVENTS_MAX], ..HealthRecords::default() }).len();
-    // The longest state without servers has some 4 MiB.
+    // The largest state without servers is about 4 MiB.
     assert!(bytes < MESSAGE_BYTES_MAX / 2, "{bytes} bytes");
 }

@@ -1,4 +1,4 @@
-//! The behaviors and their encodings, from outside the crate.
+//! Tests the behaviors and their encodings through the crate's public API.
 
 mod archivist;
 mod custodian;

@@ -1,4 +1,4 @@
-//! When a node counts as late, and how it spreads its retries.
+//! Tests when a node considers itself late, and how it spreads its retries.
 
 use std::time::Duration;
 
@@ -54,7 +54,7 @@ fn a_grace_ends_when_no_ping_is_answered_any_more() {
 #[test]
 fn a_path_that_has_become_longer_is_late_for_a_minute_at_most() {
     let mut base = BaseRoundTrip::new(START, ms(50));
-    // The second of each ping, its round trip, and how much of that was waiting.
+    // For each ping: its time in seconds, its round trip, and how much of that was queueing delay.
     let pings = [(1, 50, 0), (2, 80, 30), (3, 40, 0), (4, 50, 10), (30, 140, 100), (59, 140, 100), (60, 140, 0)];
     for (second, round_trip, excess) in pings {
         let now = START.saturating_add(Duration::from_secs(second));

@@ -1,4 +1,4 @@
-//! When the leader begins backups, and whom it believes about them.
+//! Tests when the leader starts backups, and whose reports about them it trusts.
 
 use std::time::Duration;
 
@@ -21,10 +21,10 @@ const SETTINGS: Version = Version(5);
 const RUN: Version = Version(9);
 const OWNER: NodeId = NodeId(1);
 const STANDBY: NodeId = NodeId(2);
-/// 02:00, in minutes.
+/// 02:00, in minutes after midnight.
 const NIGHT: u32 = 120;
 
-/// A minute after the midnight with which the first day begins.
+/// The time `number` minutes after the midnight at the start of the first day.
 const fn minute(number: u64) -> WallTime {
     WallTime(20_000 * 86_400_000 + number * 60_000)
 }
@@ -148,7 +148,7 @@ fn only_a_leader_acts_and_it_makes_up_for_a_missed_night_once() {
     assert_eq!(leader.on(Event::LeadershipChanged { is_leader: true }), expected);
     assert!(leader.wait(20).is_empty(), "both are under way");
 
-    // Neither has reached the log, so they are repeated after a rest.
+    // Neither proposal has reached the log, so both are retried after a delay.
     assert!(leader.on(Event::ProposalDone).is_empty());
     assert!(leader.on(Event::ClusterDone).is_empty());
     assert_eq!(leader.wait(1), expected);

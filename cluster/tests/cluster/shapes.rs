@@ -1,5 +1,5 @@
-//! The shape of every type in a message: its fields, and all its variants. `golden.txt` has only samples, so it does not
-//! notice a change in a type or variant that no sample holds.
+//! Checks the shape of every type in a message, meaning its fields and all its variants. `golden.txt` contains only
+//! samples, so it misses changes to a type or variant that appears in no sample.
 
 mod tracer;
 
@@ -64,7 +64,7 @@ use serde::{Deserialize, Deserializer, Serialize};
 
 use self::tracer::Tracer;
 
-/// The lines of each level. Level 1 is older than this test, and has frozen types in `compat/v1/` instead.
+/// The recorded shapes of each format level. Level 1 predates this test, and has frozen types in `compat/v1/` instead.
 const LEVELS: [(Level, &str); 4] = [
     (Level(2), include_str!("../shapes/2.txt")),
     (Level(3), include_str!("../shapes/3.txt")),
@@ -79,7 +79,7 @@ macro_rules! trace {
     ($tracer:ident: $($message:ty),+ $(,)?) => { $($tracer.trace::<$message>();)+ };
 }
 
-/// What the types have at one level.
+/// The shapes of the types at one format level.
 #[derive(Serialize)]
 struct Shapes {
     lines: Vec<String>,
@@ -90,11 +90,11 @@ impl Message for Shapes {
     const NAME: &'static str = "shapes";
 }
 
-/// Only the codec puts a level in scope, so the types are traced while it decodes this.
+/// Only the codec can put a level in scope, so the types are traced while the codec decodes this type.
 impl<'de> Deserialize<'de> for Shapes {
     fn deserialize<D: Deserializer<'de>>(_: D) -> Result<Self, D::Error> {
         let mut tracer = Tracer::default();
-        // Every message that is not a plain field of another one. A part is only bytes there.
+        // Trace every message that is not a plain field of another one. A part appears there only as bytes.
         trace!(tracer:
             ActiveSnapshot, ClusterState, LogRecord, SnapshotHeader, RaftRequest, RaftResponse,
             ControlRequest, ControlResponse, DirectoryRequest, DirectoryResponse, JoinRequest, JoinResponse,
@@ -115,7 +115,7 @@ impl<'de> Deserialize<'de> for Shapes {
 }
 
 fn shapes(level: Level) -> Shapes {
-    // The tracer has no real bytes for a part, so those are stepped over.
+    // The tracer has no real bytes for a part, so parts are skipped.
     decode_partly(&[level.0]).expect("the level is known").0
 }
 
@@ -130,7 +130,7 @@ fn released_levels_keep_their_shapes() {
         let found = shapes(level).lines;
         let found: BTreeSet<&str> = found.iter().map(String::as_str).collect();
         let recorded: BTreeSet<&str> = file.lines().filter(|line| !line.starts_with('#')).collect();
-        // A later level's variants are there at every level, and nodes make them only at theirs.
+        // Variants from later levels exist at every level, but nodes only create them at their own level or above.
         let new = if level == Level::NEWEST { missing_in(&recorded, &found) } else { String::new() };
         let gone = missing_in(&found, &recorded);
         let advice = if level <= RELEASED {

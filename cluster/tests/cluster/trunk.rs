@@ -1,4 +1,4 @@
-//! When the flows of a circuit earn a trunk, and the bytes of what its ends tell each other.
+//! Tests when a circuit's flows qualify for a trunk, and the encoding of the messages between a trunk's ends.
 
 use std::time::Duration;
 
@@ -10,7 +10,7 @@ use postroad_core::time::MonotonicTime;
 
 const AFTER_BYTES: u64 = 1_000;
 
-/// The millisecond of a read, its flow, its bytes, and whether a trunk is earned then.
+/// A read: its time in milliseconds, its flow, its size, and whether the flows then qualify for a trunk.
 type Read = (u64, u64, usize, bool);
 
 fn at(ms: u64) -> MonotonicTime {
@@ -51,7 +51,7 @@ fn flows_that_got_no_trunk_pause_for_longer_each_time() {
     check("the second pause", &mut demand, &reads);
 }
 
-// Nodes of other releases read these bytes, and `golden.txt` does not hold them.
+// Nodes of other releases read this encoding, and `golden.txt` does not cover it.
 #[test]
 fn a_piece_keeps_its_bytes() {
     let cases = [
@@ -76,7 +76,7 @@ fn a_notice_keeps_its_bytes_and_an_unknown_one_is_a_violation() {
     for (notice, bytes) in cases {
         assert_eq!((notice.encode(), Notice::decode(&bytes)), (bytes, Ok(notice)));
     }
-    // An arrival names no flow, so the kind 1 is wrong with these bytes too.
+    // An arrival notice has no flow, so these bytes are also invalid for kind 1.
     for kind in [0, 1, 3, 255] {
         assert_eq!(Notice::decode(&[kind; Notice::BYTES]), Err(Violation), "{kind}");
     }

@@ -1,4 +1,4 @@
-//! The rules of an update and the leader's decisions, on the real state machine with nodes that only report.
+//! Tests the update rules and the leader's decisions on the real state machine, with nodes that only send reports.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -59,12 +59,12 @@ fn retry(skip: &[NodeId]) -> UpdateAction {
     UpdateAction::Retry { skip: skip.iter().copied().collect(), force: false }
 }
 
-/// The control node `ams`, the relays `fra` and `par`, and further nodes. Each node does at once what it is ordered.
+/// The control node `ams`, the relays `fra` and `par`, and further nodes. Each node follows its orders immediately.
 struct Bench {
     state: ClusterState,
     reports: BTreeMap<NodeId, FleetReport>,
     leases: Vec<Lease>,
-    /// The node that fails to replace its program.
+    /// The node that fails to replace its binary.
     failing: Option<NodeId>,
     seconds: u64,
 }
@@ -153,7 +153,7 @@ impl Bench {
         self.report(node).updates.program.as_mut().unwrap()
     }
 
-    /// Has `web` and `db` keep four flows on a relay.
+    /// Makes `web` and `db` keep four flows on a relay.
     fn load(&mut self, relay: NodeId) {
         self.report(WEB).circuits.push(CircuitReport { peer: DB, circuit: CircuitId(1), relay: Some(relay), flows: 4 });
         for node in [WEB, DB] {
@@ -188,7 +188,7 @@ impl Bench {
         self.state.nodes[&relay].drain.is_some()
     }
 
-    /// One second: the nodes follow their orders and report, and the leader decides.
+    /// Advances one second, in which the nodes follow their orders and report, and the leader decides.
     fn tick(&mut self) {
         self.seconds += 1;
         for (node, report) in &mut self.reports {
@@ -230,7 +230,7 @@ impl Bench {
     }
 }
 
-// RP-42, with `a_run_that_stops_releases_its_own_drain_and_leaves_an_operators`,
+// RP-42, together with `a_run_that_stops_releases_its_own_drain_and_leaves_an_operators`,
 // `fleets_of_every_shape_are_updated_in_order_and_keep_their_flows`,
 // `an_absent_node_is_skipped_and_offered_the_update_when_it_is_back` and
 // `the_command_follows_an_update_through_its_own_node_and_a_connection_stays_open`.
@@ -289,7 +289,7 @@ fn a_paused_run_follows_a_replacement_to_its_end() {
         (bench.run().state, bench.step(PAR).0, bench.is_drained(FRA)),
         (RunState::Paused, Phase::Waiting, false)
     );
-    // A second run of the same release can still take the first one's nodes back.
+    // A second run of the same release can still roll back the nodes that the first run updated.
     bench.act(start(NEW, 1)).unwrap();
     bench.until(AMS, Phase::Done);
     bench.act(UpdateAction::Restore { force: false }).unwrap();
@@ -572,7 +572,7 @@ fn another_program_of_the_same_version_never_passes_for_installed_or_observed() 
     bench.until(FRA, Phase::Done);
     assert_eq!(refusal(&bench.plan_of(rebuilt)), None);
 
-    // A package has brought the version, perhaps in another build.
+    // A package has already installed this version, possibly as a different build.
     let mut bench = Bench::observing();
     bench.program(FRA).version = NEW.to_owned();
     bench.until(PAR, Phase::Observing);
@@ -607,8 +607,8 @@ fn a_node_that_is_removed_or_falls_silent_does_not_keep_the_run_waiting() {
     assert_eq!(bench.step(DB), (Phase::Failed, "it has not reported the new program within 5 min"));
 }
 
-// A relay of an older release is served what it understands.
-// RP-27, with `what_needs_the_next_level_is_refused_with_the_nodes_that_are_behind` and
+// A relay of an older release is only sent what it understands.
+// RP-27, together with `what_needs_the_next_level_is_refused_with_the_nodes_that_are_behind` and
 // `sessions_with_a_relay_of_an_earlier_release_last`.
 #[test]
 fn a_relay_that_knows_no_updates_gets_no_order_and_no_byte_of_one() {

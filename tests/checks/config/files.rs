@@ -1,4 +1,4 @@
-//! The files that a configuration or a command names: certificates, keys, secrets, tokens and directories.
+//! Tests the files that a configuration or a command refers to: certificates, keys, secrets, tokens and directories.
 
 use std::{fs, process::Command};
 
@@ -10,7 +10,7 @@ use super::folder::Folder;
 
 const INIT: &str = "init harbour --name a --advertise 127.0.0.1:9443 --authority authority --passphrase-file";
 
-/// Runs commands of a shell in the folder, and returns their output.
+/// Runs a shell script in the folder, and returns its output.
 fn shell(folder: &Folder, script: &str) -> Vec<u8> {
     let output = Command::new("sh").args(["-ec", script]).current_dir(folder.path("")).output().unwrap();
     assert!(output.status.success(), "{script}: {}", String::from_utf8_lossy(&output.stderr));
@@ -76,7 +76,7 @@ fn certificates_and_keys_are_read_or_named_for_what_they_are() {
         }
     }
 
-    // The advised conversions work.
+    // Check that the recommended conversion commands work.
     for (certificate, key) in [("own.der", "own.key"), ("own.p7b", "own.key"), ("own.p12", "own.key")] {
         let (_, said) = check("[console]", certificate, key);
         let advised = said.split_once("in PEM: ").unwrap().1.split_once(". ").unwrap().0;
@@ -138,7 +138,7 @@ fn a_check_finds_what_would_stop_the_node_or_its_ports_and_changes_nothing() {
 fn tokens_and_passphrases_are_read_within_bounds_and_as_editors_save_them() {
     let folder = Folder::new();
     let fingerprint = ["AB"; 32].join(":");
-    // The directory is refused after the token and the fingerprint are read, and before anybody is dialled.
+    // The directory is rejected after the token and the fingerprint are read, and before any connection is made.
     let join = format!("--data empty.toml join --name a --seed 127.0.0.1:9443 --fingerprint {fingerprint}");
     let token = format!("\u{feff}{}\r\n", JoinSecret::generate(&SystemEntropy).to_text());
     folder.write("home/token", token.encode_utf16().flat_map(u16::to_le_bytes).collect::<Vec<_>>());

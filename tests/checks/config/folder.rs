@@ -1,4 +1,4 @@
-//! A folder with a user's files, and the program run in it.
+//! A temporary folder with a user's files, in which the binary is run.
 
 use std::{
     fs,
@@ -12,7 +12,7 @@ use postroad_test_support::paths;
 pub(super) struct Folder(tempfile::TempDir);
 
 impl Folder {
-    /// Its `home` is the home directory.
+    /// Creates the folder. Its `home` subdirectory serves as the home directory.
     pub(super) fn new() -> Self {
         let folder = Self(tempfile::tempdir().unwrap());
         fs::create_dir(folder.path("home")).unwrap();
@@ -24,7 +24,7 @@ impl Folder {
         self.0.path().join(name)
     }
 
-    /// Writes a file that is closed to other users.
+    /// Writes a file that only its owner can access.
     pub(super) fn write(&self, name: &str, content: impl AsRef<[u8]>) {
         fs::write(self.path(name), content).unwrap();
         self.set_mode(name, 0o600);
@@ -34,12 +34,12 @@ impl Folder {
         fs::set_permissions(self.path(name), fs::Permissions::from_mode(mode)).unwrap();
     }
 
-    /// The text with the folder's path for `DIR`.
+    /// Replaces `DIR` in the text with the folder's path.
     pub(super) fn filled(&self, text: &str) -> String {
         text.replace("DIR", self.0.path().to_str().unwrap())
     }
 
-    /// The exit status and all output.
+    /// Runs the binary, and returns its exit status and all output.
     pub(super) fn run_with(&self, variables: &[(&str, &str)], arguments: &[&str]) -> (i32, String) {
         let mut command = Command::new(paths::program());
         command.env_clear().env("HOME", self.path("home")).env("STATE_DIRECTORY", self.path("state"));
@@ -52,7 +52,7 @@ impl Folder {
         self.run_with(&[], &line.split(' ').collect::<Vec<_>>())
     }
 
-    /// What `config check` says of a configuration.
+    /// The result of `config check` for a configuration.
     pub(super) fn check(&self, text: &str) -> (i32, String) {
         self.write("node.toml", self.filled(text));
         self.run("config check node.toml")

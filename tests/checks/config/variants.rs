@@ -1,4 +1,5 @@
-//! Configurations as people save and paste them: the same result, or a message that names the cause and no secret.
+//! Tests the variations that arise when users save and paste configurations. Each must give the same result, or an
+//! error that explains the cause without revealing a secret.
 
 use std::fs;
 
@@ -10,7 +11,7 @@ const NODE: &str = "# Zürich\n[node]\nname = \"web-1\"\n[fabric]\npacket_bytes_
 const MEDIA: &str = "# Zürich\nmode = \"redirect\"\nhash_fields = 3\n[relays.ams]\naddress = \"a.example.org:9443\"\n\
                      drain = true\n";
 
-/// Each with a command that prints all that it has read.
+/// Sample files, each with a command that prints everything that it parsed.
 const SAMPLES: [(&str, &str); 2] =
     [(NODE, "config show --json --config file.toml"), (MEDIA, "balancer check --json file.toml")];
 
@@ -149,7 +150,7 @@ fn a_path_may_begin_at_home_and_an_empty_variable_sets_nothing() {
     let (status, said) = folder.check("[node]\ndata = \"~nobody-of-this-name/postroad\"\n");
     assert!(status == 1 && said.contains("there is no user"), "{said}");
 
-    // A node of an earlier release finds its keys.
+    // A node that was set up by an earlier release must still find its keys.
     fs::create_dir_all(folder.path("~/postroad")).unwrap();
     let (kept, warnings) = data(&[], &["--config=~/node.toml"]);
     assert!(kept == "~/postroad" && warnings.contains("not in the home directory"), "{kept}: {warnings}");

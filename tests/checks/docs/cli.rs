@@ -1,4 +1,4 @@
-//! `docs/reference/cli.md`, from the definition of the command line.
+//! Generates `docs/reference/cli.md` from the CLI definition.
 
 use clap::{Arg, Command, CommandFactory};
 use postroad::cli::Cli;
@@ -44,7 +44,7 @@ fn spelling(argument: &Arg) -> String {
 
 fn row(argument: &Arg) -> [String; 3] {
     let help = argument.get_long_help().or(argument.get_help()).map(ToString::to_string).unwrap_or_default();
-    // A default that clap does not apply itself is written into the help.
+    // If clap does not apply a default itself, the default is written in the help text.
     let (help, described) = help.trim_end().split_once(" [default: ").unwrap_or((help.as_str(), ""));
     let mut default = prose(described.strip_suffix(']').unwrap_or(described));
     let mut meaning = vec![sentence(&prose(help))];

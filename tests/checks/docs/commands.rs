@@ -1,4 +1,4 @@
-//! Every `postroad …` command in the manual goes through the command line's own parser.
+//! Runs every `postroad …` command in the manual through the real CLI parser.
 
 use clap::{
     CommandFactory, Parser,
@@ -8,7 +8,7 @@ use postroad::cli::Cli;
 
 use super::markdown::manual;
 
-/// What a reader may put in for a placeholder.
+/// Values that a reader might substitute for a placeholder.
 const VALUES: [&str; 10] = [
     "x",
     "1",
@@ -25,12 +25,12 @@ const VALUES: [&str; 10] = [
 /// Programs that run the command after their own arguments.
 const WRAPPERS: [&str; 8] = ["sudo", "ssh", "env", "exec", "nohup", "time", "timeout", "watch"];
 
-/// Words of the shell, and prompts, after which a command begins.
+/// Shell keywords and prompts after which a command starts.
 const KEYWORDS: [&str; 8] = ["$", "!", "if", "then", "else", "while", "until", "do"];
 
-/// The simple commands of a line of shell, each as its words, without comments and redirections.
+/// Splits a shell line into simple commands and their words, without comments and redirections.
 fn simple_commands(line: &str) -> Vec<Vec<String>> {
-    // The command that is being read, after those that it is substituted into.
+    // `open` is a stack with the current command on top of those that it is substituted into.
     let (mut found, mut open) = (Vec::new(), vec![String::new()]);
     let (mut quote, mut previous) = (None, ' ');
     for letter in line.chars() {
@@ -60,14 +60,15 @@ fn simple_commands(line: &str) -> Vec<Vec<String>> {
     let is_redirection =
         |word: &str| word == "<" || word.starts_with("<<") || word.trim_start_matches('2').starts_with('>');
     let words = |text: String| {
-        // Output that a page shows may have a single apostrophe.
+        // Sample output on a page may contain an unmatched apostrophe.
         let words = shlex::split(&text).unwrap_or_else(|| text.split_whitespace().map(str::to_owned).collect());
         words.into_iter().take_while(|word| !is_redirection(word)).collect()
     };
     found.into_iter().chain(open).map(words).collect()
 }
 
-/// The arguments of Postroad, if the command runs it. Variables that stand for a flag become that flag.
+/// The arguments to Postroad, if the command runs it. Variables that are equivalent to a flag are converted to that
+/// flag.
 fn arguments(words: &[String]) -> Option<Vec<String>> {
     let is_preamble = |word: &str| {
         KEYWORDS.contains(&word) || word.ends_with(['$', '#']) || word.contains('=') && !word.starts_with("Exec")
@@ -82,7 +83,7 @@ fn arguments(words: &[String]) -> Option<Vec<String>> {
             words.iter().position(|word| word == "--")?
         }
         wrapper if WRAPPERS.contains(&wrapper) => {
-            // `sudo -u postroad` names the user.
+            // In `sudo -u postroad`, the word is a user name.
             let mut rest = first + 1..words.len();
             let at =
                 rest.find(|at| words[*at - 1] != "-u" && !words[*at].starts_with('-') && !words[*at].contains('='))?;
@@ -115,7 +116,7 @@ fn is_placeholder(word: &str) -> bool {
     word.contains(['$', '…']) || word.contains("...") || word.split([':', '=', '-', '/', ',']).any(is_capitals)
 }
 
-/// What the parser says against the arguments. A sentence may name a command without all that it needs.
+/// The parser's error for the arguments, if any. Prose may mention a command without all its required arguments.
 fn wrong(arguments: &[String], may_be_partial: bool) -> Option<String> {
     let may_be_partial = may_be_partial || arguments.iter().any(|word| is_ellipsis(word));
     let error = Cli::try_parse_from(["postroad"].into_iter().chain(arguments.iter().map(String::as_str))).err()?;
@@ -153,10 +154,10 @@ fn wrong(arguments: &[String], may_be_partial: bool) -> Option<String> {
         .then(|| text.split("\n\n").next().unwrap_or_default().split_whitespace().collect::<Vec<_>>().join(" "))
 }
 
-/// For each command of Postroad in a line, what is wrong with it.
+/// The problem, if any, with each Postroad command in a line.
 fn verdicts(line: &str, may_be_partial: bool) -> Vec<Option<String>> {
     let commands = simple_commands(line).into_iter().filter_map(|words| arguments(&words));
-    // The name or the path alone is no command.
+    // The binary's name or path alone is not a command.
     commands.filter(|arguments| !arguments.is_empty()).map(|arguments| wrong(&arguments, may_be_partial)).collect()
 }
 

@@ -1,4 +1,4 @@
-//! `docs/reference/configuration.md`, from the schemas of the configuration files and the settings of the cluster.
+//! Generates `docs/reference/configuration.md` from the schemas of the configuration files and the cluster settings.
 
 use postroad_cluster::{
     media::{
@@ -14,7 +14,7 @@ use postroad_host::config::{
 
 use super::page::{Page, anchor, grouped, prose, sentence};
 
-/// Each part of the page, what holds it, and the command that shows it.
+/// Each part of the page, where those settings are stored, and the command that shows them.
 const PARTS: [(&str, &str, &str); 5] = [
     ("Node", "`postroad.toml` on each host", "postroad config example"),
     ("Cluster settings", "the control plane", "postroad setting list"),
@@ -90,7 +90,7 @@ fn settings(page: &mut Page) {
     page.table(["Setting", "Values", "Default", "Meaning"], setting::ALL.iter().map(row));
 }
 
-/// A media table has no schema, so its types stand here and its texts come from its example.
+/// A media table has no schema, so its types are listed here and its descriptions come from its example.
 fn media_values(key: &str) -> String {
     match key {
         "balancers" => "list of names".to_owned(),
@@ -107,7 +107,7 @@ fn media_values(key: &str) -> String {
     }
 }
 
-/// The comment above the first line of the example that begins so.
+/// The comment above the first line of the example that starts with `start`.
 fn media_comment(start: &str) -> String {
     let lines: Vec<&str> = table::EXAMPLE.lines().collect();
     let at = lines.iter().position(|line| line.trim_start_matches('#').starts_with(start));

@@ -1,4 +1,4 @@
-//! `docs/reference/errors.md`, from the codes of refusals and from `codes.txt`, which explains all other codes.
+//! Generates `docs/reference/errors.md` from the `Refusal` codes and from `codes.txt`, which explains all other codes.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,13 +9,13 @@ use super::page::{Page, prose, read, root, sources, without_requirements};
 
 const LIST: &str = "tests/checks/docs/codes.txt";
 
-/// The section that also gets the codes of refusals.
+/// The section that also lists the `Refusal` codes.
 const ERRORS: &str = "Errors";
 
 /// The section of the codes that `postroad_problem` can have.
 const PROBLEMS: &str = "Problems";
 
-/// What the search for codes finds although it is none.
+/// False positives of the search for codes.
 const NO_CODES: [&str; 1] = ["CARGO_PKG_VERSION"];
 
 /// Codes of one kind.
@@ -47,12 +47,12 @@ fn listed() -> Vec<Section> {
     sections
 }
 
-/// The codes that `status` and `diagnose` give to problems.
+/// The problem codes that `status` and `diagnose` report.
 pub(super) fn problem_codes() -> BTreeSet<String> {
     listed().into_iter().filter(|section| section.title == PROBLEMS).flat_map(|it| it.codes.into_keys()).collect()
 }
 
-/// The doc comment of a refusal's code.
+/// The doc comment of a `Refusal` code.
 fn meaning(code: Code, lines: &[&str]) -> String {
     let at = lines.iter().position(|line| line.starts_with(&format!("{code}: "))).expect("every code is defined there");
     let mut comment: Vec<&str> = lines[..at].iter().rev().map_while(|line| line.strip_prefix("/// ")).collect();

@@ -1,4 +1,5 @@
-//! `docs/reference/limits.md`: the constants that `limits.txt` selects, with the values and reasons of the sources.
+//! Generates `docs/reference/limits.md` from the constants that `limits.txt` selects, with the values and reasons in
+//! the source code.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -11,7 +12,7 @@ const LIST: &str = "tests/checks/docs/limits.txt";
 /// The section of the list that is not shown.
 const LEFT_OUT: &str = "Left out";
 
-/// Each family of constants by its name in the list, with the beginning of the paths of its files.
+/// Each family of constants, with its name in the list and the path prefix of its files.
 const FAMILIES: [(&str, &str); 12] = [
     ("cluster", "cluster/src/limits"),
     ("core", "cluster/core/src/limits"),
@@ -58,7 +59,7 @@ impl Constants {
                 continue;
             };
             let lines: Vec<&str> = source.lines.iter().map(|line| line.raw.as_str()).collect();
-            // Constants of inner modules are indented. They are the limits of earlier format levels.
+            // Skip the indented constants of inner modules, which are the limits of earlier format levels.
             for (at, line) in lines.iter().enumerate().filter(|(_, line)| line.starts_with("pub")) {
                 let Some((name, _)) = line.split_once(" const ").and_then(|(_, rest)| rest.split_once(':')) else {
                     continue;
@@ -75,14 +76,14 @@ impl Constants {
         Self(found)
     }
 
-    /// A name as the files of a family mean it.
+    /// Resolves a constant's name as the files of a family would.
     fn named(&self, family: &str, name: &str) -> Option<&Constant> {
         [family, "cluster", "core"]
             .into_iter()
             .find_map(|it| self.0.iter().find(|own| own.family == it && own.name == name))
     }
 
-    /// The value of an expression; `None` if it has a form that is not understood here.
+    /// Evaluates an expression, or returns `None` if its form is not supported here.
     fn evaluate(&self, family: &str, expression: &str) -> Option<Value> {
         let expression = expression.trim();
         let number = |text: &str| match self.evaluate(family, text)? {
@@ -95,7 +96,8 @@ impl Constants {
             let (_, milliseconds) = units.into_iter().find(|(name, _)| *name == unit)?;
             return Some(Value::Time(Duration::from_millis(number(argument)? * milliseconds)));
         }
-        // The operators that bind least come first. With parentheses one side is no expression, and fails.
+        // Try the operators with the lowest precedence first. With parentheses, one side is invalid and evaluation
+        // fails.
         for operators in [&[" << "][..], &[" + "], &[" * ", " / "]] {
             let Some((at, operator)) = operators.iter().filter_map(|it| Some((expression.rfind(it)?, *it))).max()
             else {
@@ -117,7 +119,7 @@ impl Constants {
         }
     }
 
-    /// The value of a constant for people. The unit of a number is in its name.
+    /// Formats the value of a constant for readers. The unit of a number is taken from the constant's name.
     fn shown(&self, constant: &Constant) -> String {
         let Constant { family, name, expression, .. } = constant;
         match self.evaluate(family, expression) {
@@ -131,7 +133,8 @@ impl Constants {
         }
     }
 
-    /// A doc comment says what a constant is, and then why. Other constants in it become their labels or values.
+    /// Extracts the reason from a doc comment, which first says what a constant is and then why. References to other
+    /// constants are replaced by their labels or values.
     fn reason(&self, constant: &Constant, list: &[Section]) -> String {
         let comment = without_requirements(&constant.comment);
         let start = [": ", "; ", ". "].iter().filter_map(|mark| comment.find(mark)).min();
@@ -157,7 +160,7 @@ fn bytes(number: u64) -> String {
 fn duration(time: Duration) -> String {
     const DAY: u64 = 86_400_000;
     let milliseconds = time.as_millis() as u64;
-    // Each unit with the least count that is written in it.
+    // Each unit has the minimum count for which it is used.
     let units = [(365 * DAY, 2, "years"), (DAY, 2, "days"), (3_600_000, 1, "h"), (60_000, 1, "min")];
     match units.into_iter().find(|(size, least, _)| milliseconds.is_multiple_of(*size) && milliseconds / size >= *least)
     {
@@ -169,7 +172,7 @@ fn duration(time: Duration) -> String {
 
 struct Section {
     title: String,
-    /// Each constant with what an operator calls it.
+    /// Each constant with its label for operators.
     rows: Vec<(String, String)>,
 }
 
@@ -215,7 +218,7 @@ fn the_reference_of_limits_is_current() {
     page.hold("limits.md");
 }
 
-/// An operator runs into the constants by which the cluster's rules refuse a change, so none of them may be missing.
+/// Operators run into the limits for which the cluster rejects a change, so all of those must be listed.
 #[test]
 fn every_limit_of_the_rules_is_listed() {
     let (sources, list) = (sources(), listed());

@@ -1,4 +1,5 @@
-//! Links between pages resolve, every page can be reached from the README, and paths of the repository exist.
+//! Checks that links between pages resolve, that every page is reachable from the README, and that repository paths
+//! exist.
 
 use std::{collections::BTreeSet, fs, path::Path};
 
@@ -7,13 +8,13 @@ use super::{
     page::{read, root},
 };
 
-/// A code span that begins so names something in the repository.
+/// A code span with one of these prefixes is a path in the repository.
 const DIRECTORIES: [&str; 7] = [".ci/", "actors/", "cluster/", "docs/", "simulations/", "src/", "tests/"];
 
-/// What the guides for developers tell them to create: an example of a capability.
+/// Paths that the developer guides tell the reader to create, for an example capability.
 const FUTURE: [&str; 1] = ["/queue"];
 
-/// The file and the anchor that a link on `page` leads to; `None` for another site.
+/// The file and anchor that a link on `page` points to, or `None` for an external link.
 fn resolve<'a>(page: &str, target: &'a str) -> Option<(String, &'a str)> {
     if target.contains("://") || target.starts_with("mailto:") {
         return None;
@@ -42,7 +43,7 @@ fn broken(page: &str, target: &str) -> Option<&'static str> {
     (!is_found).then_some("the page has no such heading")
 }
 
-/// Whether a path exists below `directory`. It may have `{a,b}` for each of several, and `*` or capitals for any name.
+/// Whether a path exists under `directory`. `{a,b}` requires each alternative, and `*` or uppercase matches any name.
 fn exists(directory: &Path, path: &str) -> bool {
     if let Some((before, (choices, after))) =
         path.split_once('{').and_then(|(a, rest)| Some((a, rest.split_once('}')?)))
@@ -95,7 +96,7 @@ fn every_path_of_the_repository_exists() {
     let (mut checked, mut bad) = (0, Vec::new());
     for page in manual() {
         for (number, span) in &page.spans {
-            // Arguments, a line or an item may follow the path.
+            // The path may be followed by arguments, a line number or an item name.
             let path = span.split([' ', ':']).next().unwrap_or_default();
             if DIRECTORIES.iter().any(|start| path.starts_with(start)) && !FUTURE.iter().any(|part| path.contains(part))
             {

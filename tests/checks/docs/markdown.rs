@@ -1,4 +1,4 @@
-//! The pages of the manual, taken apart into what the checks need: code, links and anchors.
+//! Parses the pages of the manual into what the checks need: code, links and anchors.
 
 use std::collections::BTreeSet;
 
@@ -9,24 +9,24 @@ pub(super) type Located = (usize, String);
 
 #[derive(Default)]
 pub(super) struct Document {
-    /// From the repository's root.
+    /// The path relative to the repository root.
     pub(super) path: String,
-    /// Lines of code blocks that may hold commands; continued lines are one.
+    /// Lines of code blocks that may contain commands, with continued lines joined.
     pub(super) shell: Vec<Located>,
-    /// Code within sentences and tables.
+    /// Inline code in sentences and tables.
     pub(super) spans: Vec<Located>,
     /// The targets of links and images.
     pub(super) links: Vec<Located>,
     pub(super) anchors: BTreeSet<String>,
 }
 
-/// The README, the architecture and every page below `docs/`.
+/// The README, `ARCHITECTURE.md` and every page under `docs/`.
 pub(super) fn manual() -> Vec<Document> {
     let is_page = |path: &str| {
         matches!(path, "README.md" | "ARCHITECTURE.md")
             || path.starts_with("docs/") && path.rsplit('.').next() == Some("md")
     };
-    // A generated page may have been rewritten since the list was made.
+    // Read each page again, because a generated page may have been rewritten since the sources were loaded.
     let paths = sources().iter().map(|file| &file.path).filter(|path| is_page(path));
     paths.map(|path| Document::parse(path, &read(path))).collect()
 }
@@ -71,7 +71,7 @@ impl Document {
         }
     }
 
-    /// A title that is repeated gets a number.
+    /// Adds the anchor of a heading. A repeated title gets a numeric suffix.
     fn add_anchor(&mut self, title: &str) {
         let first = anchor(title);
         let numbered = (1..=self.anchors.len()).map(|count| format!("{first}-{count}"));

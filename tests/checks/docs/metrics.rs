@@ -1,4 +1,4 @@
-//! `docs/reference/metrics.md`, from what the program's own writers print for a node that uses every capability.
+//! Generates `docs/reference/metrics.md` from the real metrics output of a node that uses every capability.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -36,7 +36,8 @@ use serde_json::{Value, json};
 
 use super::page::{Page, prose, sources};
 
-/// Each section with its introduction and the beginnings of its metrics, where `postroad_` may be left out. The first match counts.
+/// Each section with its introduction and its metric name prefixes, in which `postroad_` may be omitted. The first
+/// match wins.
 const SECTIONS: [(&str, &str, &[&str]); 9] = [
     (
         "Status",
@@ -119,7 +120,7 @@ const LABELS: &[(&str, &str)] = &[
 pub(super) struct Family {
     pub(super) name: String,
     pub(super) kind: String,
-    /// Without the `le` of a histogram.
+    /// The label names, without a histogram's `le`.
     pub(super) labels: Vec<String>,
     help: String,
     has_series: bool,

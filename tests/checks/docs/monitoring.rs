@@ -1,4 +1,5 @@
-//! The alert rules and the dashboard: `promtool` accepts them, and they use only metrics and labels that exist.
+//! Checks that `promtool` accepts the alert rules and the dashboard, and that they use only metrics and labels that
+//! exist.
 
 use std::{collections::BTreeSet, fs, process::Command};
 
@@ -18,10 +19,10 @@ const DASHBOARD: &str = "docs/monitoring/dashboard.json";
 /// Labels that Prometheus adds to every series.
 const TARGET_LABELS: [&str; 2] = ["job", "instance"];
 
-/// Words that a list of labels follows.
+/// Query keywords that are followed by a list of labels.
 const GROUPINGS: [&str; 6] = ["by", "without", "on", "ignoring", "group_left", "group_right"];
 
-/// An expression, with the text that names labels of its result: a rule's annotations or a panel's legend.
+/// An expression, with the template that refers to the labels of its result: a rule's annotations or a panel's legend.
 struct Query {
     expression: String,
     template: String,
@@ -60,7 +61,7 @@ fn dashboard_queries() -> Vec<Query> {
     of_panels.chain(of_variables).collect()
 }
 
-/// The labels of a series with this name; `None` if the program has no such series.
+/// The labels of the series with this name, or `None` if Postroad has no such series.
 fn labels_of<'a>(name: &str, families: &'a [Family]) -> Option<Vec<&'a str>> {
     let own = |family: &'a Family| {
         let is_histogram = family.kind == "histogram";
@@ -79,7 +80,7 @@ fn words(text: &str) -> impl Iterator<Item = &str> {
     text.split(|letter| !in_word(letter)).filter(|word| !word.is_empty())
 }
 
-/// The metrics, labels and problem codes in a query that the program does not have.
+/// The metrics, labels and problem codes in a query that Postroad does not have.
 fn unknown_names(query: &Query, families: &[Family]) -> Vec<String> {
     let Query { expression, template } = query;
     let bare = expression.split('"').step_by(2).collect::<String>();
@@ -143,7 +144,7 @@ fn promtool_accepts_the_rules_their_tests_and_the_dashboard() {
     let recorded = directory.path().join("dashboard.yml");
     let rule = |(at, query): (usize, Query)| json!({ "record": format!("panel:{at}"), "expr": query.expression });
     let rules: Vec<Value> = dashboard_queries().into_iter().enumerate().map(rule).collect();
-    // JSON is YAML.
+    // JSON is valid YAML.
     fs::write(&recorded, json!({ "groups": [{ "name": "dashboard", "rules": rules }] }).to_string()).unwrap();
     for arguments in [
         ["check", "rules", RULES],

@@ -1,4 +1,4 @@
-//! A generated page: how it is written, and how it is compared with the one in the repository.
+//! Builds a generated page, and compares it with the version in the repository.
 
 use std::{env, fs, path::Path, sync::LazyLock};
 
@@ -7,7 +7,7 @@ use postroad_test_support::source::{self, Source};
 /// The command that rewrites all generated pages.
 const REWRITE: &str = "POSTROAD_DOCS=write cargo test --workspace --test checks docs";
 
-/// The width of paragraphs, as in the pages that people write.
+/// The line width of paragraphs, which matches the pages that are not generated.
 const COLUMNS: usize = 120;
 
 pub(super) fn root() -> &'static Path {
@@ -20,16 +20,16 @@ pub(super) fn sources() -> &'static [Source] {
     &ALL
 }
 
-/// A file of the repository.
+/// Reads a file of the repository.
 pub(super) fn read(path: &str) -> String {
     fs::read_to_string(root().join(path)).unwrap_or_else(|error| panic!("read {path}: {error}"))
 }
 
-/// Markdown, block by block.
+/// A Markdown page as a list of blocks.
 pub(super) struct Page(Vec<String>);
 
 impl Page {
-    /// A page that says what it is generated from.
+    /// Starts a page with a note that says what it is generated from.
     pub(super) fn new(title: &str, source: &str) -> Self {
         let mut page = Self(Vec::new());
         page.heading(1, title);
@@ -45,7 +45,7 @@ impl Page {
     pub(super) fn paragraph(&mut self, text: &str) {
         let mut lines: Vec<String> = Vec::new();
         for word in text.split_whitespace() {
-            // At the beginning of a line, such a word would start a list, a heading or a quotation.
+            // At the start of a line, such a word would begin a list, a heading or a block quote.
             let is_markup = matches!(word.trim_start_matches(|it: char| it.is_ascii_digit()), "." | "-" | "+" | "#");
             match lines.last_mut().filter(|line| is_markup || line.len() + 1 + word.len() <= COLUMNS) {
                 Some(line) => line.extend([" ", word]),
@@ -64,7 +64,7 @@ impl Page {
         self.0.push(format!("```{language}\n{}\n```", text.trim_end()));
     }
 
-    /// A table without the columns that are empty in every row; nothing if there is no row.
+    /// Adds a table, omitting columns that are empty in every row. Adds nothing if there are no rows.
     pub(super) fn table<const N: usize>(&mut self, head: [&str; N], rows: impl IntoIterator<Item = [String; N]>) {
         let rows: Vec<[String; N]> = rows.into_iter().collect();
         let columns: Vec<usize> = (0..N).filter(|at| rows.iter().any(|row| !row[*at].is_empty())).collect();
@@ -80,7 +80,7 @@ impl Page {
         self.0.push(lines.join("\n"));
     }
 
-    /// Fails if `docs/reference/NAME` is another text, unless it is to be rewritten.
+    /// Fails if `docs/reference/NAME` differs from this page, or rewrites the file if that was requested.
     pub(super) fn hold(&self, name: &str) {
         let (path, text) = (root().join("docs/reference").join(name), self.0.join("\n\n") + "\n");
         let stored = fs::read_to_string(&path).unwrap_or_default();
@@ -88,7 +88,7 @@ impl Page {
             return;
         }
         if env::var_os("POSTROAD_DOCS").is_some_and(|value| value == "write") {
-            // Other tests read the page meanwhile, and must not find half of it.
+            // Write atomically, because other tests may read the page concurrently.
             let draft = path.with_extension("draft");
             fs::write(&draft, text).unwrap();
             return fs::rename(draft, path).unwrap();
@@ -108,7 +108,8 @@ pub(super) fn anchor(title: &str) -> String {
     kept.collect::<String>().to_lowercase().replace(' ', "-")
 }
 
-/// A text for a terminal as Markdown. Flags, variables, keys and paths become code, so that none is taken for markup.
+/// Converts terminal text to Markdown. Flags, variables, keys and paths become code, so that they are not parsed as
+/// markup.
 pub(super) fn prose(text: &str) -> String {
     let marked = |(at, part): (usize, &str)| match at % 2 {
         0 => part.split(' ').map(mark).collect::<Vec<_>>().join(" "),
@@ -121,7 +122,7 @@ fn mark(word: &str) -> String {
     let start = word.len() - word.trim_start_matches(['(', '"', '\'']).len();
     let end = word.trim_end_matches([')', '"', '\'', ',', '.', ';', ':']).len().max(start);
     let core = &word[start..end];
-    // A doc comment has its URLs in angle brackets.
+    // URLs in doc comments are in angle brackets.
     let core = if core.starts_with("<http") { core.trim_matches(['<', '>']) } else { core };
     let is_dotted =
         core.contains('.') && core.split('.').all(|part| part.len() > 1 && part.starts_with(char::is_lowercase));
@@ -134,7 +135,7 @@ fn mark(word: &str) -> String {
     }
 }
 
-/// A text with a capital at its beginning and a full stop at its end; an empty one stays empty.
+/// Capitalizes a text and ends it with a full stop. An empty text stays empty.
 pub(super) fn sentence(text: &str) -> String {
     let mut letters = text.trim().chars();
     let Some(first) = letters.next() else { return String::new() };
@@ -142,7 +143,7 @@ pub(super) fn sentence(text: &str) -> String {
     format!("{}{}{stop}", first.to_uppercase(), letters.as_str())
 }
 
-/// A doc comment without the numbers of requirements, which mean nothing to an operator.
+/// Removes requirement numbers from a doc comment, because they mean nothing to an operator.
 pub(super) fn without_requirements(comment: &str) -> String {
     let mut parts = comment.split(" (");
     let mut text = parts.next().unwrap_or_default().to_owned();
@@ -156,7 +157,7 @@ pub(super) fn without_requirements(comment: &str) -> String {
     text
 }
 
-/// A number with commas between its thousands.
+/// Formats a number with thousands separators.
 pub(super) fn grouped(number: u64) -> String {
     if number < 1_000 { number.to_string() } else { format!("{},{:03}", grouped(number / 1_000), number % 1_000) }
 }

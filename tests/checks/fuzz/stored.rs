@@ -1,5 +1,5 @@
-//! Damaged database files. They are not for libFuzzer: redb may panic over a damaged page, which the store
-//! catches and libFuzzer does not let it.
+//! Fuzzes corrupted database files. This cannot run under libFuzzer, because redb may panic on a corrupted page and
+//! libFuzzer does not let the store catch the panic.
 
 use std::{
     collections::BTreeMap,
@@ -12,7 +12,7 @@ use postroad_store::{Databases, Disk, DiskFile, KeyWrite, Table, TimeFloor, Writ
 
 use super::Numbers;
 
-/// Files in memory.
+/// An in-memory disk.
 #[derive(Clone, Debug, Default)]
 struct Files(Arc<Mutex<BTreeMap<String, Arc<File>>>>);
 
@@ -48,7 +48,7 @@ impl DiskFile for File {
     }
 
     fn set_len(&self, length: u64) -> io::Result<()> {
-        // A real disk is limited too: a damaged length is refused.
+        // A real disk has a limited size too, so a corrupted length is rejected.
         if length > 64 << 20 {
             return Err(io::ErrorKind::StorageFull.into());
         }
@@ -73,20 +73,20 @@ fn good() -> BTreeMap<String, Vec<u8>> {
     files.iter().map(|(name, file)| (name.clone(), file.0.lock().unwrap().clone())).collect()
 }
 
-/// Damages one file of a valid directory, many times. Opening and reading everything either works or names the damaged
-/// file; no damaged page is read as valid: each value is one that was written.
+/// Repeatedly corrupts one file of a valid directory. Opening and reading everything must either succeed or report the
+/// corrupted file. No corrupted page may be read as valid, so every value must be one that was written.
 pub(crate) fn altered_databases_open_or_say_why(count: usize) {
     let good = good();
     let names: Vec<&String> = good.keys().collect();
     let mut numbers = Numbers(88);
     let (mut opened, mut refused) = (0, 0);
-    // The panics that the store catches would fill the screen.
+    // Silence the panics that the store catches, which would flood the output.
     let said = std::panic::take_hook();
     std::panic::set_hook(Box::new(|_| {}));
     for round in 0..count {
         let name = names[round % names.len()];
         let mut bytes = good[name].clone();
-        // Damage in the first pages, where structure is, and anywhere.
+        // Alternate between corrupting the first pages, which hold the structure, and corrupting any position.
         let window = if round % 2 == 0 { 12 << 10 } else { bytes.len() };
         let from = numbers.below(bytes.len().min(window));
         let end = (from + 64).min(bytes.len());

@@ -1,15 +1,15 @@
-//! Compressed forms that the product's code does without: several bindings in one statement, and variables named `it`.
+//! Bans two terse forms in product code: several bindings in one statement, and variables named `it`.
 
 use postroad_test_support::source::Source;
 
 use super::{Breach, begins, breach, stands};
 
-/// The code of earlier formats is left as it was released.
+/// The code of earlier formats is exempt, because it stays as it was released.
 fn is_covered(source: &Source) -> bool {
     begins(&source.path, &["actors/", "cluster/", "src/"]) && !source.path.contains("/compat")
 }
 
-/// What follows the tuple with which `code` begins, or `None` if it begins with something else.
+/// The rest of `code` after its leading tuple, or `None` if it does not start with a tuple.
 fn after_tuple(code: &str) -> Option<&str> {
     let inside = code.strip_prefix('(')?;
     let mut depth = 0_usize;
@@ -26,7 +26,7 @@ fn after_tuple(code: &str) -> Option<&str> {
     None
 }
 
-/// What follows `(a, b) = (x, y)` or `(a, b): (A, B) = (x, y)` at the beginning of `code`.
+/// The rest of `code` after a leading `(a, b) = (x, y)` or `(a, b): (A, B) = (x, y)`.
 fn after_assigned_tuple(code: &str) -> Option<&str> {
     let mut rest = after_tuple(code)?;
     if let Some(types) = rest.strip_prefix(": ") {
@@ -36,7 +36,8 @@ fn after_assigned_tuple(code: &str) -> Option<&str> {
     after_tuple(value.trim_start())
 }
 
-/// Statements that assign a tuple to a tuple. `if let` and `let … else` may, since they test several values at once.
+/// Finds statements that assign a tuple to a tuple. `if let` and `let … else` are allowed, because they test several
+/// values together.
 pub(super) fn assigned_tuples(source: &Source) -> Vec<Breach> {
     let mut found = Vec::new();
     if !is_covered(source) {
@@ -50,7 +51,7 @@ pub(super) fn assigned_tuples(source: &Source) -> Vec<Breach> {
         code.push('\n');
     }
     for (at, _) in code.match_indices(" (") {
-        // After a colon stands the type of one binding.
+        // A tuple after a colon is the type of a single binding.
         if code[..at].ends_with(':') {
             continue;
         }
@@ -64,7 +65,7 @@ pub(super) fn assigned_tuples(source: &Source) -> Vec<Breach> {
     found
 }
 
-/// Variables named `it`.
+/// Finds variables named `it`.
 pub(super) fn vague_names(source: &Source) -> Vec<Breach> {
     let mut found = Vec::new();
     if !is_covered(source) {

@@ -1,4 +1,5 @@
-//! The order of files and folders: what each imports of its own crate, and where that runs upwards or in a circle.
+//! Checks the layering of files and folders. Finds what each file imports from its own crate, and reports upward
+//! imports and import cycles.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,21 +17,21 @@ type Path<'a> = Vec<&'a str>;
 struct File<'a> {
     source: &'a Source,
     order: &'static Order,
-    /// Its module; empty for `lib.rs`.
+    /// The file's module path, which is empty for `lib.rs`.
     module: Path<'a>,
     tokens: Vec<(usize, &'a str)>,
 }
 
-/// All files, and where each module is.
+/// All files, and the file of each module.
 struct Tree<'a> {
     files: Vec<File<'a>>,
     modules: BTreeMap<(&'static str, Path<'a>), usize>,
 }
 
-/// What `use` brings into a file, by name: whoever imports that from there means the file that defines it.
+/// The names that `use` brings into a file. Importing one of them from that file counts as importing its defining file.
 type Names<'a> = BTreeMap<&'a str, Path<'a>>;
 
-/// Names, `::` and signs of the code that is no test, each with its line.
+/// The identifiers, `::` and punctuation of non-test code, each with its line number.
 fn tokens(source: &Source) -> Vec<(usize, &str)> {
     let mut found = Vec::new();
     for line in source.lines.iter().filter(|line| !line.test) {
@@ -48,7 +49,7 @@ fn tokens(source: &Source) -> Vec<(usize, &str)> {
     found
 }
 
-/// Adds the paths of the `use` tree, or the one path, that begins at `at`, each after `before`; returns where it ends.
+/// Parses the `use` tree or single path at `at`, and adds its paths with the prefix `before`. Returns where it ends.
 fn paths<'a>(tokens: &[(usize, &'a str)], mut at: usize, before: &[&'a str], found: &mut Vec<Path<'a>>) -> usize {
     let token = |at: usize| tokens.get(at).map_or("}", |(_, token)| *token);
     let mut path = before.to_vec();
@@ -94,7 +95,7 @@ impl<'a> Tree<'a> {
         Self { files, modules }
     }
 
-    /// A path of this crate from its root; nothing for one of another crate.
+    /// Resolves a path relative to the crate root, or returns `None` for a path in another crate.
     fn resolve_from_root(&self, file: &File<'a>, path: &[&'a str]) -> Option<Path<'a>> {
         let ups = path.iter().take_while(|part| **part == "super").count();
         let child = || [&file.module[..], &path[..1]].concat();
@@ -118,7 +119,7 @@ impl<'a> Tree<'a> {
         }
     }
 
-    /// Which files each one imports, with the first line that does.
+    /// The files that each file imports, with the line of the first import.
     fn imports(self) -> (Vec<File<'a>>, Vec<BTreeMap<usize, usize>>) {
         let (mut names, mut wanted) = (vec![Names::new(); self.files.len()], Vec::new());
         for (number, file) in self.files.iter().enumerate() {
@@ -143,7 +144,7 @@ impl<'a> Tree<'a> {
                     if REGISTERED.contains(&name) {
                         continue;
                     }
-                    // What a file only passes on, it does not need itself.
+                    // A file does not depend on an item that it only re-exports.
                     if !exported || file.tokens.iter().filter(|(_, token)| *token == name).count() > 1 {
                         wanted.push((number, line, path));
                     }
@@ -159,7 +160,7 @@ impl<'a> Tree<'a> {
     }
 }
 
-/// The layer of a file's folder, and which of that layer's folders may know it.
+/// The layer of a file's folder, and the group of folders in that layer that may import it.
 fn layer<'a>(file: &File<'a>) -> Option<(usize, &'a str)> {
     let folder = *file.module.first()?;
     let layers = || file.order.layers.iter().enumerate();
@@ -168,7 +169,7 @@ fn layer<'a>(file: &File<'a>) -> Option<(usize, &'a str)> {
     named.or_else(|| layers().find_map(|(at, layer)| (*layer == "*").then_some((at, folder))))
 }
 
-/// Every import of a folder that does not stand below.
+/// Finds every import of a folder that is not in a lower layer.
 fn upwards(files: &[File<'_>], imports: &[BTreeMap<usize, usize>]) -> Vec<Breach> {
     let mut found = Vec::new();
     for (file, targets) in files.iter().zip(imports) {
@@ -190,13 +191,13 @@ fn upwards(files: &[File<'_>], imports: &[BTreeMap<usize, usize>]) -> Vec<Breach
     found
 }
 
-/// Whether a folder of a crate stands in the layer of its capabilities, which is so unless the order names it.
+/// Whether a crate's folder is in the layer of its capabilities. That is the case unless the order lists it explicitly.
 fn is_unnamed(source: &str, folder: &str) -> bool {
     let layers = ORDER.iter().filter(|order| order.source == source).flat_map(|order| order.layers);
     !layers.flat_map(|layer| layer.split([' ', '+'])).any(|name| name == folder)
 }
 
-/// Every place where the actors of one capability name the decisions of another.
+/// Finds every place where the actors of one capability refer to the decision logic of another.
 fn foreign_decisions(files: &[File<'_>]) -> Vec<Breach> {
     let (library, decisions) = DECISIONS;
     let exists = |folder: &str| files.iter().any(|file| file.order.source == decisions && file.module == [folder]);
@@ -220,7 +221,7 @@ fn foreign_decisions(files: &[File<'_>]) -> Vec<Breach> {
     found
 }
 
-/// Every file that `from` needs, directly or not.
+/// Every file that `from` imports, directly or transitively.
 fn reach(from: usize, imports: &[BTreeMap<usize, usize>]) -> BTreeSet<usize> {
     let (mut seen, mut next) = (BTreeSet::new(), vec![from]);
     while let Some(file) = next.pop() {
@@ -229,7 +230,7 @@ fn reach(from: usize, imports: &[BTreeMap<usize, usize>]) -> BTreeSet<usize> {
     seen
 }
 
-/// Whether all files lie in one folder, to which the file of its name beside it belongs too.
+/// Whether all files are in one folder. The file with the folder's name next to it counts as part of the folder.
 fn in_one_folder(files: &[&File<'_>]) -> bool {
     let own = &files[0].module;
     let lies_in = |file: &File<'_>, folder: &[&str]| {
@@ -238,13 +239,13 @@ fn in_one_folder(files: &[&File<'_>]) -> bool {
     (own.len().saturating_sub(1)..=own.len()).any(|end| files.iter().all(|file| lies_in(file, &own[..end])))
 }
 
-/// Every circle of imports that is too wide.
+/// Finds every import cycle that is too large or spans several folders.
 fn circles(files: &[File<'_>], imports: &[BTreeMap<usize, usize>]) -> Vec<Breach> {
     let reached: Vec<BTreeSet<usize>> = (0..files.len()).map(|file| reach(file, imports)).collect();
     let mut found = Vec::new();
     for (first, others) in reached.iter().enumerate() {
         let circle: Vec<usize> = others.iter().copied().filter(|other| reached[*other].contains(&first)).collect();
-        // Each circle is told once, with its first file.
+        // Report each cycle once, for its first file.
         if circle.first() != Some(&first) {
             continue;
         }
@@ -263,7 +264,7 @@ fn circles(files: &[File<'_>], imports: &[BTreeMap<usize, usize>]) -> Vec<Breach
     found
 }
 
-/// Whatever breaks the order of files and folders.
+/// All violations of the layering of files and folders.
 pub(crate) fn order(sources: &[Source]) -> Vec<Breach> {
     let (files, imports) = Tree::new(sources).imports();
     let mut found = upwards(&files, &imports);

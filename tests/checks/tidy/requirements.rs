@@ -1,5 +1,5 @@
-//! The requirements in `docs/spec/` and the numbers that the repository names agree: every number exists there, and every
-//! requirement has a test or a mark.
+//! Checks the requirement numbers in the repository against `docs/spec/`. Every number must exist there, and every
+//! requirement must have a test or a mark.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -14,13 +14,14 @@ const SPEC: &str = "docs/spec/";
 
 const PREFIXES: [&str; 5] = ["RP", "AV", "MH", "CA", "DB"];
 
-/// A requirement with one of these says itself what it lacks, so it needs no test.
+/// A requirement with one of these marks documents its own gap, so it needs no test.
 const MARKS: [&str; 2] = ["**Not met:**", "**Not tested:**"];
 
-/// A word in backticks is the name of a test if it has this many underscores. Names of keys and hosts have fewer.
+/// A word in backticks is treated as a test name if it has at least this many underscores. Key and host names have
+/// fewer.
 const TEST_NAME_UNDERSCORES_MIN: usize = 3;
 
-/// An item of a list in `docs/spec/` that begins with its number in bold.
+/// A list item in `docs/spec/` that starts with its number in bold.
 struct Requirement {
     number: String,
     is_marked: bool,
@@ -30,7 +31,7 @@ fn is_digits(text: &str) -> bool {
     !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit())
 }
 
-/// The numbers in a text, such as `RP-5`.
+/// The requirement numbers in a text, such as `RP-5`.
 fn numbers_in(text: &str) -> Vec<String> {
     let mut numbers = Vec::new();
     for word in text.split(|letter| !in_word(letter) && letter != '-') {
@@ -52,7 +53,7 @@ fn function_name(line: &Line) -> Option<&str> {
     line.code.split_once("fn ")?.1.split('(').next()
 }
 
-/// The number with which the name of a function begins, such as `AV-30` for `av30_the_port_is_checked`.
+/// The requirement number at the start of a function's name, such as `AV-30` for `av30_the_port_is_checked`.
 fn number_in_name(line: &Line) -> Option<String> {
     let (first_word, _) = function_name(line)?.split_once('_')?;
     let (prefix, digits) = first_word.split_at_checked(2)?;
@@ -63,7 +64,7 @@ fn read_requirements(sources: &[Source]) -> Vec<Requirement> {
     let mut requirements: Vec<Requirement> = Vec::new();
     for page in sources.iter().filter(|source| source.path.starts_with(SPEC)) {
         let lines: Vec<&str> = page.lines.iter().map(|line| line.raw.as_str()).collect();
-        // An item goes on in indented lines.
+        // An item continues on indented lines.
         let unwrapped = lines.join("\n").replace("\n  ", " ");
         for item in unwrapped.lines() {
             let Some(bold) = item.strip_prefix("- **") else { continue };
@@ -75,7 +76,7 @@ fn read_requirements(sources: &[Source]) -> Vec<Requirement> {
     requirements
 }
 
-/// The files that mean the numbers which they name. These checks name some only as examples.
+/// The files whose requirement numbers are real references. These checks themselves only use numbers as examples.
 fn checked_files(sources: &[Source]) -> impl Iterator<Item = &Source> {
     sources.iter().filter(|source| !begins(&source.path, RULE_FILES))
 }
@@ -85,7 +86,7 @@ fn test_lines(sources: &[Source]) -> Vec<&Line> {
     rust_files.flat_map(|source| &source.lines).filter(|line| line.test).collect()
 }
 
-/// How often the comments and names of tests have each number.
+/// How often each number appears in the comments and names of tests.
 fn count_mentions(test_lines: &[&Line]) -> BTreeMap<String, usize> {
     let mut counts: BTreeMap<String, usize> = BTreeMap::new();
     for line in test_lines {
@@ -114,7 +115,7 @@ fn find_unknown_numbers(sources: &[Source], known: &BTreeSet<&str>) -> Vec<Strin
     faults
 }
 
-/// After a number, a comment may list the other tests that its requirement takes. Those must exist.
+/// After a requirement number, a comment may list the other tests that cover the requirement. Those tests must exist.
 fn find_missing_tests(test_lines: &[&Line]) -> Vec<String> {
     let functions: BTreeSet<&str> = test_lines.iter().filter_map(|line| function_name(line)).collect();
     let mut faults = Vec::new();
@@ -154,7 +155,7 @@ fn find_faults(sources: &[Source]) -> Vec<String> {
         if count == 0 && !is_marked {
             faults.push(format!("no test names {number}; name it on the test that shows it, or mark it in {SPEC}"));
         }
-        // On the other pages, each of the tests that a requirement takes may have its number.
+        // For the other spec pages, every test that covers a requirement may carry its number.
         if count > 1 && number.starts_with("RP-") {
             faults.push(format!("tests name {number} {count} times; name it once, and list its other tests there"));
         }

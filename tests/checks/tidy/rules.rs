@@ -1,16 +1,16 @@
 //! The rules as data: who may import whom, which words are banned where, what may not be left in a file.
 
-/// A crate of ours, or a library that lives in one place.
+/// One of our crates, or a library whose use is confined to certain places.
 pub(crate) struct Import {
-    /// The crate as Cargo spells it.
+    /// The crate name as Cargo spells it.
     pub(crate) library: &'static str,
-    /// Beginnings of paths that may name it.
+    /// The path prefixes that may use it.
     pub(crate) allowed: &'static [&'static str],
-    /// Why only these.
+    /// The reason for the restriction.
     pub(crate) why: &'static str,
 }
 
-/// What the program and its tests are made of.
+/// The files of the binary and its tests.
 const PRODUCT: &[&str] = &["src/", "tests/", "Cargo.toml"];
 
 /// The root crate and its tests.
@@ -26,7 +26,7 @@ const TOP: &[&str] = &[
     "Cargo.toml",
 ];
 
-/// Who may name which library, outside tests. Whatever is not here may be named by all.
+/// Which code may use which library, outside tests. Any library that is not listed may be used everywhere.
 pub(crate) const IMPORTS: &[Import] = &[
     Import {
         library: "postroad-cluster",
@@ -231,14 +231,14 @@ pub(crate) const IMPORTS: &[Import] = &[
     },
 ];
 
-/// Which folders and files of a crate may import which others of it.
+/// Which folders and files of a crate may import each other.
 pub(crate) struct Order {
     /// Where the crate's source is.
     pub(crate) source: &'static str,
-    /// Lowest first: each imports only what stands in layers before its own. Folders of one layer know nothing of each
-    /// other, unless `+` joins them. `*` is the layer of all that are not named.
+    /// The layers, lowest first. Each may import only from earlier layers. Folders in the same layer may not import
+    /// each other unless `+` joins them. `*` is the layer of all folders that are not listed.
     pub(crate) layers: &'static [&'static str],
-    /// Why this order.
+    /// The reason for this order.
     pub(crate) why: &'static str,
 }
 
@@ -427,17 +427,17 @@ pub(crate) const DECISIONS: (&str, &str) = ("postroad_cluster", "cluster/src/");
 /// What a file hands to the list of its kind. The list knows nothing else of the file, so this counts as no import.
 pub(crate) const REGISTERED: &[&str] = &["PAGE", "ROUTES"];
 
-/// The most files that import each other in a circle, tests apart.
+/// The maximum number of files in an import cycle, excluding tests.
 pub(crate) const CIRCLE_FILES_MAX: usize = 5;
 
-/// The most fields of a struct whose name ends in `Context`: whoever is handed one knows all that is in it.
+/// The maximum number of fields in a struct whose name ends in `Context`. Its receiver can access all of them.
 pub(crate) const CONTEXT_FIELDS_MAX: usize = 17;
 
-/// Crates whose types reach a port's own signature: the port re-exports just these paths.
+/// Crates whose types appear in a port's own signature. The port re-exports only these paths.
 pub(crate) const EXCEPTIONS: &[(&str, &str)] =
     &[("quinn::udp", "src/host/system/net"), ("quinn::udp", "simulations/src/net")];
 
-/// Manifests that name a library only for such an exception, or for the servers and files that tests make.
+/// Manifests that list a library only for such an exception, or for the servers and files that tests create.
 pub(crate) const MANIFEST_EXCEPTIONS: &[(&str, &str)] = &[
     ("quinn", "src/host/Cargo.toml"),
     ("quinn", "src/services/Cargo.toml"),
@@ -449,11 +449,11 @@ pub(crate) const MANIFEST_EXCEPTIONS: &[(&str, &str)] = &[
 
 /// Words that code may not contain, and where.
 pub(crate) struct Ban {
-    /// The word, as code.
+    /// The word as it appears in code.
     pub(crate) word: &'static str,
-    /// Beginnings of paths where it is banned.
+    /// The path prefixes where it is banned.
     pub(crate) within: &'static [&'static str],
-    /// Beginnings of paths that are excepted.
+    /// The path prefixes that are exempt.
     pub(crate) except: &'static [&'static str],
     pub(crate) why: &'static str,
     /// What to do instead.
@@ -465,7 +465,7 @@ const SIMULATED: &[&str] = &["cluster/", "actors/", "simulations/"];
 /// The crates of the behaviors.
 const BEHAVIORS: &[&str] = &["cluster/core/src/", "cluster/src/"];
 const NOWHERE: &[&str] = &[];
-/// quinn's trait for a runtime names a socket that is never made.
+/// quinn's runtime trait refers to a socket type that is never created.
 const QUINN: &[&str] = &["cluster/transport/src/runtime.rs"];
 const ONE_SEED: &str = "one seed would no longer be one world";
 const CLOCK: &str = "take `now` as an argument, or the clock port";
@@ -484,7 +484,7 @@ pub(crate) const BANS: &[Ban] = &[
     Ban {
         word: "std::time::Instant::now",
         within: SIMULATED,
-        // How many virtual seconds a real one buys is no part of a world.
+        // Measuring the ratio of virtual to real time does not affect the simulation.
         except: &["simulations/src/run.rs"],
         why: ONE_SEED,
         instead: CLOCK,
@@ -557,7 +557,7 @@ pub(crate) const BANS: &[Ban] = &[
     Ban {
         word: "async fn",
         within: BEHAVIORS,
-        // It carries the trace of a task over its waits, and decides nothing.
+        // This file carries a task's trace across await points, and makes no decisions.
         except: &["cluster/core/src/context.rs"],
         why: "behaviors are plain functions",
         instead: "make an effect of it",
@@ -607,7 +607,7 @@ pub(crate) const BANS: &[Ban] = &[
     },
 ];
 
-/// What may stand nowhere in a file, be it code or not; `except` are the rules and their own tests.
+/// Strings that may not appear anywhere in a file, in code or otherwise. The rules and their own tests are exempt.
 pub(crate) const LEFT_OVER: &[(&str, &str, &str)] = &[
     ("TODO", "unfinished work hides in comments", "do it, or write an issue"),
     ("FIXME", "unfinished work hides in comments", "do it, or write an issue"),
@@ -621,7 +621,7 @@ pub(crate) const LEFT_OVER: &[(&str, &str, &str)] = &[
     ("[source.", "a private registry fails on all other machines", "use crates.io"),
 ];
 
-/// Words that have a standard one, in lower case, each with that one. They stand in no name and no sentence.
+/// Obsolete words in lower case, each with its standard replacement. They may not appear in any name or sentence.
 pub(crate) const OLD_WORDS: &[(&str, &str)] = &[
     ("knock", "probe"),
     ("witness", "prober"),
@@ -632,8 +632,8 @@ pub(crate) const OLD_WORDS: &[(&str, &str)] = &[
     ("controlgroup", "ControlPlane or Cgroup"),
 ];
 
-/// Names that programs and stored data know, and that therefore keep an old word. So do the texts of a
-/// `serde` attribute or an alias.
+/// Names that keep an obsolete word because programs and stored data depend on them. The strings in a `serde` attribute
+/// or an alias are also exempt.
 pub(crate) const WIRE_NAMES: &[&str] = &[
     // JSON fields and values.
     "[\"witnesses\"]",
@@ -651,11 +651,11 @@ pub(crate) const WIRE_NAMES: &[&str] = &[
     "\"knocked\"",
     // A flag.
     ".aliases(&[\"knock\"])",
-    // A key of systemd.
+    // A systemd setting.
     "ProtectControlGroups",
 ];
 
-/// Files that tell what earlier releases called things.
+/// Files that document the names used by earlier releases.
 pub(crate) const OLD_WORD_FILES: &[&str] = &[
     "CHANGELOG.md",
     "docs/reference/compatibility.md",
@@ -670,11 +670,11 @@ pub(crate) const OLD_WORD_FILES: &[&str] = &[
     "src/services/deprecated.rs",
 ];
 
-/// Files that must name what is banned.
+/// Files that have to contain the banned words.
 pub(crate) const RULE_FILES: &[&str] = &["tests/checks/tidy.rs", "tests/checks/tidy/"];
 
 /// The one file of the tests that may have `#[path]` and allow dead code: it compiles parsers of the product for fuzzing.
 pub(crate) const INCLUDES_PRODUCT_FILES: &str = "tests/fuzz/targets/lib.rs";
 
-/// The longest file, its tests apart.
+/// The maximum length of a file in lines, excluding its tests.
 pub(crate) const LINES_MAX: usize = 500;

@@ -1,4 +1,4 @@
-//! libFuzzer on the target `authority`.
+//! Runs the `authority` target under libFuzzer.
 
 #![no_main]
 

@@ -1,4 +1,4 @@
-//! libFuzzer on the target `certificate`.
+//! Runs the `certificate` target under libFuzzer.
 
 #![no_main]
 

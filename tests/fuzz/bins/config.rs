@@ -1,4 +1,4 @@
-//! libFuzzer on the target `config`.
+//! Runs the `config` target under libFuzzer.
 
 #![no_main]
 

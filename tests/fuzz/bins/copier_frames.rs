@@ -1,4 +1,4 @@
-//! libFuzzer on the target `copier_frames`.
+//! Runs the `copier_frames` target under libFuzzer.
 
 #![no_main]
 

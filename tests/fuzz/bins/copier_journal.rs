@@ -1,4 +1,4 @@
-//! libFuzzer on the target `copier_journal`.
+//! Runs the `copier_journal` target under libFuzzer.
 
 #![no_main]
 

@@ -1,4 +1,4 @@
-//! libFuzzer on the target `dns`.
+//! Runs the `dns` target under libFuzzer.
 
 #![no_main]
 

@@ -1,4 +1,4 @@
-//! libFuzzer on the target `http`.
+//! Runs the `http` target under libFuzzer.
 
 #![no_main]
 

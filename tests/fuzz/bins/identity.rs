@@ -1,4 +1,4 @@
-//! libFuzzer on the target `identity`.
+//! Runs the `identity` target under libFuzzer.
 
 #![no_main]
 

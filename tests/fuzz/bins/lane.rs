@@ -1,4 +1,4 @@
-//! libFuzzer on the target `lane`.
+//! Runs the `lane` target under libFuzzer.
 
 #![no_main]
 

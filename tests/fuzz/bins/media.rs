@@ -1,4 +1,4 @@
-//! libFuzzer on the target `media`.
+//! Runs the `media` target under libFuzzer.
 
 #![no_main]
 

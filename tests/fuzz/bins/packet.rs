@@ -1,4 +1,4 @@
-//! libFuzzer on the target `packet`.
+//! Runs the `packet` target under libFuzzer.
 
 #![no_main]
 

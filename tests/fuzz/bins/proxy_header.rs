@@ -1,4 +1,4 @@
-//! libFuzzer on the target `proxy_header`.
+//! Runs the `proxy_header` target under libFuzzer.
 
 #![no_main]
 

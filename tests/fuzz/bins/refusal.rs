@@ -1,4 +1,4 @@
-//! libFuzzer on the target `refusal`.
+//! Runs the `refusal` target under libFuzzer.
 
 #![no_main]
 

@@ -1,4 +1,4 @@
-//! libFuzzer on the target `snapshot`.
+//! Runs the `snapshot` target under libFuzzer.
 
 #![no_main]
 

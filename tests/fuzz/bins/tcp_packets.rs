@@ -1,4 +1,4 @@
-//! libFuzzer on the target `tcp_packets`.
+//! Runs the `tcp_packets` target under libFuzzer.
 
 #![no_main]
 

@@ -1,4 +1,4 @@
-//! libFuzzer on the target `token`.
+//! Runs the `token` target under libFuzzer.
 
 #![no_main]
 

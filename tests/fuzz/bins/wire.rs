@@ -1,4 +1,4 @@
-//! libFuzzer on the target `wire`.
+//! Runs the `wire` target under libFuzzer.
 
 #![no_main]
 

@@ -1,4 +1,4 @@
-//! The encrypted file of an authority, as its keeper returns it.
+//! Fuzzes the encrypted authority file, as its holder supplies it.
 
 use std::{num::NonZeroU32, sync::OnceLock};
 
@@ -19,8 +19,8 @@ fn good() -> &'static (Vec<u8>, Fingerprint) {
     })
 }
 
-/// The data as a file, and as edits of a valid one. If it opens, it is the encrypted authority: only blanks and the
-/// text around it may differ.
+/// Uses the data both as a file and as mutations of a valid file. If a file opens, it must contain the original
+/// encrypted authority. Only whitespace and the surrounding text may differ.
 pub fn run(data: &[u8]) {
     let (good, fingerprint) = good();
     let near = edited(good, data);

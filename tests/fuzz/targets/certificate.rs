@@ -1,4 +1,4 @@
-//! Chains of certificates that a peer shows: an accepted chain is byte for byte a valid one.
+//! Fuzzes the certificate chains that a peer presents. An accepted chain must be identical to a valid one.
 
 use std::sync::OnceLock;
 
@@ -38,7 +38,7 @@ fn good() -> &'static Good {
     })
 }
 
-/// The data as one certificate, and as edits of one certificate of a good chain.
+/// Uses the data both as a certificate and as mutations of one certificate in a valid chain.
 pub fn run(data: &[u8]) {
     let good = good();
     let Some((which, data)) = data.split_first() else { return };

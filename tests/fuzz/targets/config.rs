@@ -1,10 +1,10 @@
-//! The configuration file: any content is accepted, or refused with its place.
+//! Fuzzes the configuration file. Any content must be either accepted or rejected with an error location.
 
 use std::fs;
 
 use postroad_host::config::{self, Sources};
 
-/// The data as a configuration file.
+/// Loads the data as a configuration file.
 pub fn run(data: &[u8]) {
     let directory = tempfile::tempdir().expect("a directory for temporary files");
     let file = directory.path().join("postroad.toml");

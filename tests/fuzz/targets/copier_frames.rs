@@ -1,5 +1,5 @@
-//! The frames of a compromised owner or standby. The first byte selects a host's call and disk, and the rest is what
-//! that host hears.
+//! Fuzzes the frames of a compromised owner or standby. The first byte selects a host's call and disk, and the rest is
+//! the input that this host receives.
 
 use std::time::Duration;
 
@@ -14,10 +14,10 @@ use super::{
     story::{Call, STORY, STREAM_BYTES, Scene, Story},
 };
 
-/// The head of a frame with one operation, which no honest owner sends: it cuts the file `new` to more than its size.
+/// The header of a frame that no honest owner sends. Its single operation truncates the file `new` beyond its size.
 const LONG_CUT: &[u8] = b"\x01\x04\x01\x01\x00\x03new\xc8";
 
-/// Divides bytes by the lengths that their frames claim. Returns each piece with its head.
+/// Splits bytes into frames according to their claimed lengths. Returns each frame with its header.
 fn frames(mut bytes: &[u8]) -> Vec<(&[u8], &[u8])> {
     let mut frames = Vec::new();
     while let Some((lengths, rest)) = bytes.split_first_chunk::<8>() {
@@ -32,7 +32,7 @@ fn frames(mut bytes: &[u8]) -> Vec<(&[u8], &[u8])> {
     frames
 }
 
-/// What each host has heard, and the same with `LONG_CUT` before the last frame.
+/// The input that each host received, with and without `LONG_CUT` inserted before the last frame.
 pub fn seeds() -> Vec<Vec<u8>> {
     assert_eq!(reencode_frame(LONG_CUT).as_deref(), Some(LONG_CUT));
     let lengths = [LONG_CUT.len() as u8, 0, 0, 0, 0, 0, 0, 0];
@@ -58,13 +58,13 @@ pub fn run(data: &[u8]) {
     block_on(hear(story, &story.scenes[usize::from(*number) % story.scenes.len()], bytes));
 }
 
-/// Plays the peer, checks the host's files afterwards, and returns whether its call has succeeded.
+/// Acts as the peer, checks the host's files afterwards, and returns whether the host's call succeeded.
 async fn hear(story: &Story, scene: &Scene, bytes: &[u8]) -> bool {
     let host = SimDataHost::new(scene.disk.clone());
     let (mut near, mut far) = duplex(STREAM_BYTES);
     let peer = async {
         for (frame, _) in frames(bytes) {
-            // The host refuses a frame out of turn. The sleep ends once it has done all that it can.
+            // The host rejects a frame that arrives too early. The sleep ends once the host has done all that it can.
             sleep(Duration::from_millis(1)).await;
             far.write_all(frame).await.expect("both ends are open");
         }
@@ -77,7 +77,7 @@ async fn hear(story: &Story, scene: &Scene, bytes: &[u8]) -> bool {
     let before = picture(&scene.disk);
     match scene.call {
         Call::Send => assert!(!host.lock().has_written_data, "a sender only reads its files"),
-        // What a restore writes is the standby's word, since the owner has no digest of that moment.
+        // A restore has to trust the standby's data, because the owner has no digest of that restore point.
         Call::Restore if result.is_ok() => {}
         Call::Restore => {
             undo_restore(&mut host.site(), &host.files()).await.expect("a failed restore is undone");
@@ -87,7 +87,7 @@ async fn hear(story: &Story, scene: &Scene, bytes: &[u8]) -> bool {
             let had_copy = story.generations.contains(&before);
             let has_copy = host.has_copy().await.expect("no peer keeps a standby from starting");
             assert_eq!(has_copy, had_copy || result.is_ok(), "{result:?}");
-            // No edit makes a right digest, so only the files of a recorded commit may count.
+            // No mutation produces a valid digest, so only the files of a recorded commit may count as a copy.
             let after = picture(&host.disk());
             assert!(!has_copy || story.generations.contains(&after), "it has accepted {after:?}");
             assert!(!had_copy || result.is_ok() || after == before, "a failed copy has left {after:?}");

@@ -1,5 +1,5 @@
-//! A standby that starts with a damaged journal. The first byte selects the moment at which it had stopped, the second
-//! what is damaged, and the rest are the edits.
+//! Fuzzes a standby that starts with a corrupted journal. The first byte selects the point at which it stopped, the
+//! second selects what is corrupted, and the rest are the mutations.
 
 use postroad_copier::with_prefix;
 
@@ -9,7 +9,7 @@ use super::{
     story::{Call, STORY, converse},
 };
 
-/// What is damaged. The higher numbers each name a message of the journal, which gets a right hash after its edits.
+/// What is corrupted. Each higher number selects a journal message, which gets a valid hash after it is mutated.
 const BLOCKS: u8 = 0;
 const JOURNAL: u8 = 1;
 const FORGED: u8 = 2;
@@ -17,7 +17,8 @@ const FORGED: u8 = 2;
 /// A journal has four messages here: its start, the renames, the operations and its end.
 const DAMAGES: u8 = FORGED + 4;
 
-/// For each moment: no damage, a flipped bit in a block, a cut, a rename from `../der/file`, and another operation.
+/// The seeds for each stopping point: no corruption, a flipped bit in a block, a truncation, a rename from
+/// `../der/file`, and a changed operation.
 pub fn seeds() -> Vec<Vec<u8>> {
     let damages: [&[u8]; 5] = [
         &[JOURNAL],
@@ -32,7 +33,7 @@ pub fn seeds() -> Vec<Vec<u8>> {
 
 fn forged(mut journal: &[u8], number: usize, edits: &[u8]) -> Vec<u8> {
     let mut bodies = Vec::new();
-    // A message's length and hash stand before it.
+    // Each message is preceded by its length and hash.
     while let Some((prefix, rest)) = journal.split_first_chunk::<20>() {
         let (body, later) = rest.split_at(u32::from_le_bytes(std::array::from_fn(|at| prefix[at])) as usize);
         bodies.push(body.to_vec());
@@ -62,7 +63,7 @@ pub fn run(data: &[u8]) {
     let is_generation = story.generations.contains(&after);
     assert!(bad != good || has_copy == Ok(true), "a whole journal costs no copy: {has_copy:?}");
     assert!(has_copy != Ok(true) || is_generation, "it has accepted {after:?}");
-    // A forged journal may be applied, or fail halfway. Its files must only not count as a copy.
+    // A forged journal may be applied, or fail halfway. The only requirement is that its files do not count as a copy.
     if is_forged {
         return;
     }

@@ -1,4 +1,5 @@
-//! Requests over DNS: anybody may send anything. Each gets silence or an answer that can be read and fits.
+//! Fuzzes DNS requests, which anyone can send. Each must get either no response, or one that is valid and fits the size
+//! limit.
 
 use hickory_proto::{
     op::{Edns, Message, MessageType, Query},
@@ -7,7 +8,7 @@ use hickory_proto::{
 
 use super::services::health::dns::zone::{Room, Server, UDP_BYTES_MAX, Zone};
 
-/// A zone with a route whose addresses exceed a packet.
+/// A zone with a route whose addresses do not fit in one packet.
 fn zone() -> Zone {
     let mut zone = Zone::new("fleet.example").expect("a name");
     let names = (0..90_u8).map(|number| (number, format!("web-{number}").parse().expect("a name")));
@@ -17,7 +18,7 @@ fn zone() -> Zone {
     zone
 }
 
-/// Good requests, some of them with options.
+/// Valid requests, some of them with options.
 pub fn requests() -> Vec<Vec<u8>> {
     let names = ["shop.fleet.example.", "_shop._tcp.fleet.example.", "web-7.fleet.example.", "fleet.example.", "a.b."];
     let types = [RecordType::A, RecordType::AAAA, RecordType::SRV, RecordType::SOA, RecordType::ANY];
@@ -36,7 +37,7 @@ pub fn requests() -> Vec<Vec<u8>> {
     each.enumerate().map(request).collect()
 }
 
-/// Answers the data in each room.
+/// Responds to the data under each size limit.
 pub fn run(data: &[u8]) {
     thread_local!(static ZONE: Zone = zone());
     for (room, bytes_max) in [(Room::Udp, UDP_BYTES_MAX), (Room::Question, UDP_BYTES_MAX), (Room::Tcp, u16::MAX)] {

@@ -1,4 +1,5 @@
-//! A host for the copier's targets: a simulated disk, threads that work at once, and a clock that stands still.
+//! A host for the copier's fuzz targets, with a simulated disk, threads that run their work immediately, and a frozen
+//! clock.
 
 use std::{
     future::ready,
@@ -21,14 +22,14 @@ use super::{
     packet::Still,
 };
 
-/// The names that the data and the copier's directory have on the disk.
+/// The names of the data directory and the copier's directory on the disk.
 pub(crate) const DATA: &str = "data";
 pub(crate) const OWN: &str = "own";
 
 pub(crate) const WORKLOAD: u64 = 7;
 pub(crate) const TERM: u64 = 1;
 
-/// All that a copy keeps of each path. The number is that of its hard links.
+/// Everything that a copy preserves about each path. The number is its hard link count.
 pub(crate) type Picture = Vec<(Vec<u8>, Kind, u32, Details, Content)>;
 
 pub(crate) fn picture(disk: &Disk) -> Picture {
@@ -41,7 +42,7 @@ pub(crate) fn picture(disk: &Disk) -> Picture {
     picture
 }
 
-/// Time passes only while everything waits, so a hang fails at once.
+/// Time only advances while all tasks are waiting, so a hang fails immediately.
 pub(crate) fn block_on<T>(future: impl Future<Output = T>) -> T {
     let runtime = Builder::new_current_thread().enable_time().start_paused(true).build().expect("a runtime");
     runtime.block_on(async { timeout(Duration::from_hours(1), future).await }).expect("it ends")
@@ -51,13 +52,13 @@ pub(crate) fn block_on<T>(future: impl Future<Output = T>) -> T {
 pub(crate) struct Machine {
     pub(crate) disk: Disk,
     pub(crate) has_written_data: bool,
-    /// Whether the port had to refuse a path that leads through a symbolic link or a file.
+    /// Whether the port had to reject a path that goes through a symbolic link or a file.
     pub(crate) has_refused_path: bool,
-    /// If this is set, it collects each state of the disk that has a journal.
+    /// If set, collects every state of the disk in which a journal exists.
     pub(crate) moments: Option<Vec<Disk>>,
 }
 
-/// It has the name and the methods that the simulation's [`SimFiles`] expects.
+/// A host with the name and the methods that the simulation's [`SimFiles`] expects.
 #[derive(Clone, Debug)]
 pub(crate) struct SimDataHost(Arc<Mutex<Machine>>);
 
@@ -85,7 +86,7 @@ impl SimDataHost {
         site
     }
 
-    /// Recovers as a standby does when it starts, and says whether it reports a copy then.
+    /// Recovers as a standby does on startup, and returns whether it then reports a copy.
     pub(crate) async fn has_copy(&self) -> Result<bool, Error> {
         let record = self.site().stand_by(&self.files(), WORKLOAD, TERM, None).await?;
         Ok(record.copy.is_some())
@@ -130,7 +131,7 @@ impl Threads for SimDataHost {
     }
 }
 
-/// No program runs here.
+/// There is no program to freeze here.
 impl Freezer for SimDataHost {
     fn freeze(&self, _at_most: Duration) -> Pending<Result<(), String>> {
         Box::pin(ready(Ok(())))

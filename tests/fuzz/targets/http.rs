@@ -1,4 +1,5 @@
-//! HTTP/1.1 that is parsed by hand: a replica's answers at the ingress, and an ingress's requests at the replica's node.
+//! Fuzzes our own HTTP/1.1 parsers, which read a replica's responses at the ingress and an ingress's requests at the
+//! replica's node.
 
 use bytes::Bytes;
 use hyper::Method;
@@ -6,7 +7,7 @@ use postroad_cluster::workload::request_starts::RequestStarts;
 
 use super::decode::{self, ENDED, Head};
 
-/// The status, the body, and how many bytes follow an answer after which its connection is reused.
+/// The status, the body, and the number of bytes after the response if its connection is reused.
 type Read = (Option<u16>, Vec<u8>, Option<usize>);
 
 fn read_answer(bytes: &[u8], size: usize, method: &Method) -> Result<Read, decode::Invalid> {
@@ -27,7 +28,7 @@ fn read_answer(bytes: &[u8], size: usize, method: &Method) -> Result<Read, decod
     Ok((known.map(|head| head.response.status().as_u16()), body, left))
 }
 
-/// The pieces in which a request begins, and whether the last one has ended.
+/// The chunks in which a request starts, and whether the last request is complete.
 fn find_starts(bytes: &[u8], size: usize) -> (Vec<usize>, bool) {
     let mut starts = RequestStarts::default();
     let found = bytes.chunks(size).enumerate().filter(|(_, piece)| starts.advance(piece)).map(|(at, _)| at).collect();
@@ -46,7 +47,7 @@ pub fn seeds() -> Vec<Vec<u8>> {
     seeds.map(<[u8]>::to_vec).into()
 }
 
-/// How the bytes are cut changes nothing.
+/// Checks that the result does not depend on how the bytes are split into chunks.
 pub fn run(data: &[u8]) {
     let size = 1 + data.len() % 23;
     for method in [Method::GET, Method::HEAD] {

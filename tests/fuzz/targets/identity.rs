@@ -1,10 +1,10 @@
-//! A node's stored identity, changed.
+//! Fuzzes a node's stored identity.
 
 use postroad_core::codec;
 
 use super::actors::identity::NodeIdentity;
 
-/// The data as a stored identity. Neither its text nor an error shows a key.
+/// Decodes the data as a stored identity. Neither its formatted output nor an error may reveal a key.
 pub fn run(data: &[u8]) {
     match codec::decode::<NodeIdentity>(data) {
         Ok(kept) => {

@@ -1,4 +1,5 @@
-//! Bytes on a lane, in any pieces: a greeting is read exactly, only what was sealed opens, and no message makes an end panic.
+//! Fuzzes the bytes on a lane, split into arbitrary chunks. A greeting must be read exactly, only sealed records may
+//! open, and no message may make either end panic.
 
 use std::{
     io::{self, Cursor, Read as _},
@@ -18,7 +19,7 @@ use postroad_transport::{
     tcp_fallback::stream::{FOR_LANE, Purpose, purpose},
 };
 
-/// A connection that has so many bytes at a time.
+/// A connection that delivers a fixed number of bytes at a time.
 struct Pieces(Cursor<Vec<u8>>, usize);
 
 impl TcpRead for Pieces {
@@ -48,7 +49,7 @@ fn greeting(bytes: &[u8], piece: usize) {
     assert!(read.0.position() <= 24, "no record is read with it");
 }
 
-/// The input flips bits of three records.
+/// Uses the input to flip bits in three records.
 fn records(flips: &[u8], piece: usize) {
     let (mut key, mut wire) = (LaneKey::of_secret(&[7; 32]), Vec::new());
     for number in 0..3 {
@@ -86,7 +87,7 @@ fn messages(bytes: &[u8]) {
     }
 }
 
-/// What the ends of a trunk tell each other has one encoding.
+/// Checks that each message between the ends of a trunk has exactly one encoding.
 fn pieces_and_notices(bytes: &[u8]) {
     for head in bytes.as_chunks::<{ Piece::BYTES }>().0 {
         assert_eq!(Piece::decode(head).encode(), *head);

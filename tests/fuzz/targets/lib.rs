@@ -1,10 +1,10 @@
-//! The fuzz targets, which feed arbitrary bytes to the product's parsers. Each target is the function `run` of the
-//! module that is named after its input, such as [`wire`].
+//! The fuzz targets, which feed arbitrary bytes to the product's parsers. Each target is the `run` function of a module
+//! that is named after its input, such as [`wire`].
 //!
-//! `tests/checks/fuzz.rs` runs the targets on edits of valid input, which [`mutation`] makes. The programs in
+//! `tests/checks/fuzz.rs` runs the targets on mutations of valid input, which [`mutation`] produces. The binaries in
 //! `tests/fuzz/bins/` run them under libFuzzer.
 
-// The product's files below would bring their unit tests, which run in their own crates.
+// Otherwise the product files below would bring in their unit tests, which already run in their own crates.
 #![cfg(not(test))]
 
 pub mod authority;
@@ -34,7 +34,7 @@ mod decode;
 #[path = "../../../src/ingress/downstream/proxy_protocol.rs"]
 mod proxy_protocol;
 
-// The copier's targets use the simulation's disk, without the rest of a world: `host` stands in for that.
+// The copier's targets use the simulated disk without the rest of the simulation, which `host` replaces.
 #[path = "../../../simulations/src/data/content.rs"]
 #[allow(dead_code, reason = "the simulation needs the rest")]
 mod content;
@@ -44,7 +44,7 @@ mod disk;
 #[path = "../../../simulations/src/data/files.rs"]
 mod files;
 
-// These files are compiled here since their crates, the actors and the services, take minutes to build with coverage.
+// These files are compiled here because their crates, the actors and the services, take minutes to build with coverage.
 #[path = "../../../actors/src"]
 pub mod actors {
     #[allow(dead_code, reason = "the node needs the rest")]

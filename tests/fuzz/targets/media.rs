@@ -1,4 +1,5 @@
-//! Media over QUIC: anybody may send anything. What a balancer passes on means the same but for its numbers.
+//! Fuzzes Media over QUIC messages, which anyone can send. A forwarded message must keep its meaning, apart from the
+//! numbers that the balancer rewrites.
 
 use postroad_cluster::media::limits::DRAFTS;
 
@@ -9,7 +10,7 @@ use super::services::media::wire::{
 /// The body of a SUBSCRIBE with a token and a priority.
 const SUBSCRIBE: &[u8] = b"\x02\x02\x04live\x05final\x02hd\x02\x03\x03\x03\x00t\x1d\x07";
 
-/// Good bodies of messages, a whole message, and the beginning of a stream.
+/// Valid message bodies, a complete message, and the start of a stream.
 pub fn seeds() -> Vec<Vec<u8>> {
     let seeds: [&[u8]; 8] = [
         SUBSCRIBE,
@@ -24,7 +25,8 @@ pub fn seeds() -> Vec<Vec<u8>> {
     seeds.map(<[u8]>::to_vec).into()
 }
 
-/// Reads the data as everything that a peer can send. As a body it needs no length, which few edits would leave right.
+/// Parses the data as everything that a peer can send. Parsing it as a body avoids the length field, which few
+/// mutations would leave valid.
 pub fn run(data: &[u8]) {
     if let Some(message) = Message::read(&mut Reader(data)) {
         assert!(!message.reason().contains(char::is_control));

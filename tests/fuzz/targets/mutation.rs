@@ -1,9 +1,9 @@
-//! Edits of valid input: random bytes hardly ever make a certificate or an encrypted file, but one changed bit makes a
-//! nearly valid one.
+//! Mutates valid input. Random bytes almost never form a certificate or an encrypted file, but flipping one bit
+//! produces a nearly valid one.
 
 use postroad_core::time::Entropy;
 
-/// `good` with the edits that `data` describes, four bytes each: where, what, and how.
+/// Applies the mutations in `data` to `good`. Each takes four bytes, which give its position, value and kind.
 pub fn edited(good: &[u8], data: &[u8]) -> Vec<u8> {
     let mut bytes = good.to_vec();
     for edit in data.chunks_exact(4) {
@@ -21,13 +21,13 @@ pub fn edited(good: &[u8], data: &[u8]) -> Vec<u8> {
             }
             _ => {}
         }
-        // No edit makes it longer than a few times its length.
+        // Limit the result to a few times the original length.
         bytes.truncate(good.len() * 4 + 64);
     }
     bytes
 }
 
-/// Repeatable random numbers: the valid input must be the same in every run.
+/// A deterministic entropy source, because the valid input must be the same in every run.
 #[derive(Debug)]
 pub struct Repeating(pub u8);
 

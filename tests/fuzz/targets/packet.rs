@@ -1,5 +1,5 @@
-//! Datagrams at a relay's switch and at a node's socket, in any buffers of the kernel: each packet that comes out went
-//! in, reaches only the ends of its channel, and is never longer than before.
+//! Fuzzes datagrams at a relay's switch and at a node's socket, in arbitrary kernel buffers. Each outgoing packet must
+//! stem from an incoming one, may only reach the ends of its channel, and must never grow.
 
 use std::{
     collections::{BTreeSet, VecDeque},
@@ -44,14 +44,14 @@ impl Clock for Still {
     }
 }
 
-/// One buffer as the kernel hands it over: packets of one stride from one source.
+/// One buffer as the kernel delivers it, containing packets with the same stride and source.
 struct Buffer {
     from: SocketAddr,
     stride: usize,
     bytes: Vec<u8>,
 }
 
-/// A socket that has received some buffers, and keeps what is sent.
+/// A socket that has received some buffers, and records what is sent.
 #[derive(Default)]
 struct Kernel {
     received: Mutex<VecDeque<Buffer>>,
@@ -112,7 +112,7 @@ fn address(last: u8) -> SocketAddr {
 /// Valid tokens.
 const TOKENS: [u64; 4] = [12, 21, 77, u64::MAX];
 
-/// Cuts the data into buffers. Random packets would hardly ever have a valid token, so some get one.
+/// Splits the data into buffers. Random packets would almost never have a valid token, so some are given one.
 fn buffers(data: &[u8]) -> VecDeque<Buffer> {
     let mut buffers = VecDeque::new();
     let mut rest = data;
@@ -150,7 +150,7 @@ fn headers(data: &[u8]) {
     }
 }
 
-/// Reads all that an endpoint gets from a socket; returns packets and bytes.
+/// Reads everything that an endpoint receives from a socket, and returns the number of packets and bytes.
 async fn drain(socket: &dyn AsyncUdpSocket, known: &BTreeSet<SocketAddr>) -> (usize, usize) {
     let (mut packets, mut bytes) = (0, 0);
     for _ in 0..1_000 {
@@ -238,7 +238,7 @@ async fn at_a_node(data: &[u8]) {
     *kernel.received.lock().unwrap() = buffers;
     let known = (0..4).map(address).chain([constant]).collect();
     let (got_packets, got_bytes) = drain(&*socket, &known).await;
-    // Answers to probes go back to their sender, and have the same length.
+    // Responses to probes go back to their sender, and have the same length as the probe.
     let sent = kernel.sent.lock().unwrap();
     let (answers, answer_bytes) = sent.iter().fold((0, 0), |(count, sum), (to, _, it)| {
         assert!(*to == address(1) || *to == address(2));
@@ -247,7 +247,7 @@ async fn at_a_node(data: &[u8]) {
     assert!(got_packets + answers <= packets && got_bytes + answer_bytes <= bytes);
 }
 
-/// The data as one packet, and as what a kernel has received.
+/// Uses the data both as a single packet and as a sequence of kernel buffers.
 pub fn run(data: &[u8]) {
     headers(data);
     let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build().expect("a runtime");

@@ -1,5 +1,5 @@
-//! PROXY headers of trusted machines, and any other data from there: at links and balancers, and at the ingress, which
-//! also reads version 1.
+//! Fuzzes PROXY headers and other data from trusted hosts. It covers links and balancers, and the ingress, which also
+//! reads version 1.
 
 use std::{
     io,
@@ -22,7 +22,7 @@ use super::{
 
 const BALANCER: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::new(192, 0, 2, 1)), 4_000);
 
-/// A connection whose bytes arrive in pieces of one size.
+/// A connection whose bytes arrive in chunks of a fixed size.
 struct Pieces<'a> {
     bytes: &'a [u8],
     size: usize,
@@ -52,14 +52,15 @@ impl AsyncRead for Pieces<'_> {
     }
 }
 
-/// The visitor, and how many bytes the ingress has taken.
+/// The client address, and the number of bytes that the ingress consumed.
 async fn read_at_ingress(bytes: &[u8], size: usize) -> (Result<IpAddr, ProxyHeaderError>, usize) {
     let mut pieces = Pieces { bytes, size, taken: 0 };
     let visitor = read_visitor(&mut pieces, BALANCER).await;
     (visitor, pieces.taken)
 }
 
-/// Both versions name the header's visitor. The ingress takes no byte of the request, however the bytes are cut.
+/// Checks that both header versions yield the client's address, and that the ingress consumes no byte of the request
+/// regardless of how the bytes are split.
 async fn check_ingress(header: Header, data: &[u8], size: usize) {
     let line = match header {
         Header::Local => "PROXY UNKNOWN\r\n".to_owned(),
@@ -88,7 +89,7 @@ async fn check_ingress(header: Header, data: &[u8], size: usize) {
     }
 }
 
-/// The result of reading in pieces of at most `size`, and how many bytes were read; nothing if more are needed.
+/// Parses in chunks of at most `size`. Returns the result, or `None` if more input is needed, and the bytes consumed.
 fn read(mut bytes: &[u8], size: usize) -> (Option<Result<Header, ProxyHeaderError>>, usize) {
     let mut parser = Parser::default();
     let mut taken = 0;
@@ -110,7 +111,7 @@ fn read(mut bytes: &[u8], size: usize) -> (Option<Result<Header, ProxyHeaderErro
     (None, taken)
 }
 
-/// A valid header from the first bytes of the data.
+/// Builds a valid header from the first bytes of the data.
 fn good(data: &[u8]) -> Header {
     let byte = |at: usize| data.get(at).copied().unwrap_or_default();
     let v4 = |at: usize| SocketAddr::from(([byte(at), byte(at + 1), 0, byte(at + 2)], u16::from(byte(at + 3))));
@@ -123,7 +124,7 @@ fn good(data: &[u8]) -> Header {
     }
 }
 
-/// Reads the data, a valid header and an edited one; the result is the same for pieces of any size.
+/// Parses the data, a valid header and a mutated header. The result must be the same for every chunk size.
 pub fn run(data: &[u8]) {
     let header = good(data);
     let bytes = header.encode();
@@ -144,7 +145,7 @@ pub fn run(data: &[u8]) {
     for bytes in [data.to_vec(), edited(&bytes, data), [&bytes, data].concat()] {
         let (whole, taken) = read(&bytes, usize::MAX);
         let (pieces, _) = read(&bytes, size);
-        // In pieces it may be refused sooner, but never otherwise.
+        // In chunks, the input may be rejected earlier, but the outcome must be the same.
         assert_eq!(whole.map(|result| result.is_ok()), pieces.map(|result| result.is_ok()), "{bytes:02x?}");
         if let (Some(Ok(one)), Some(Ok(other))) = (whole, pieces) {
             assert_eq!(one, other);

@@ -1,4 +1,4 @@
-//! The input of clients that a balancer has to refuse: the beginnings of PostgreSQL's protocol, and anything else.
+//! Fuzzes the input of clients that a balancer has to reject, both PostgreSQL startup messages and arbitrary data.
 
 use postroad_cluster::{
     balancer::{
@@ -10,7 +10,7 @@ use postroad_cluster::{
 
 use super::mutation::edited;
 
-/// Answers that one client may get: two requests for encryption are declined, and then the connection is closed.
+/// The most responses that one client may get. Two encryption requests are declined, and then the connection is closed.
 const STEPS_MAX: usize = 3;
 
 fn refuse(protocol: Protocol, mut bytes: &[u8], size: usize) -> Vec<Step> {
@@ -35,7 +35,7 @@ fn refuse(protocol: Protocol, mut bytes: &[u8], size: usize) -> Vec<Step> {
     steps
 }
 
-/// Refuses the data, and edits of a good beginning; the answers are the same for pieces of any size.
+/// Rejects the data, and mutations of a valid startup sequence. The responses must be the same for every chunk size.
 pub fn run(data: &[u8]) {
     let parameters = b"user\0alice\0database\0shop\0\0";
     let mut good = Vec::new();

@@ -1,4 +1,4 @@
-//! Signed snapshots and grants: only the signed content is accepted, after any change.
+//! Fuzzes signed snapshots and grants. After any mutation, only the signed content may be accepted.
 
 use std::{collections::BTreeMap, sync::OnceLock, time::Duration};
 
@@ -60,7 +60,7 @@ fn good() -> &'static Good {
     })
 }
 
-/// The data as edits of an encoded snapshot and of an encoded grant.
+/// Uses the data as mutations of an encoded snapshot and of an encoded grant.
 pub fn run(data: &[u8]) {
     let good = good();
     if let Ok(snapshot) = codec::decode::<SignedSnapshot>(&edited(&codec::encode(&good.snapshot), data)) {
@@ -73,7 +73,7 @@ pub fn run(data: &[u8]) {
     if let Ok(grant) = codec::decode::<SignedGrant>(&edited(&codec::encode(&good.grant), data)) {
         let keys = BTreeMap::from([(NodeId(1), good.key)]);
         let trusted = |signer: NodeId, key: &PublicKey| keys.get(&signer) == Some(key);
-        // The authority's signature for the key is no part of what the key signs.
+        // The authority's signature on the key is not part of what the key signs.
         let is_unaltered = SignedGrant { key_signature: Vec::new(), ..grant.clone() } == good.grant;
         assert_eq!(verify_grant(&grant, &trusted).is_ok(), is_unaltered);
     }

@@ -1,4 +1,5 @@
-//! The valid input of the copier's targets, recorded from the real copier: a first copy, a restore and a later copy.
+//! The valid input for the copier's fuzz targets, recorded from the real copier: a first copy, a restore and a later
+//! copy.
 
 use std::{
     future::ready,
@@ -17,23 +18,23 @@ use super::{
     packet::Still,
 };
 
-/// No write to a stream of this size waits. It takes only the memory of what is written.
+/// A stream of this size never blocks a write, and only uses memory for what is written.
 pub(crate) const STREAM_BYTES: usize = 1 << 30;
 
-/// It must first be used outside a runtime.
+/// The first access must happen outside a runtime.
 pub(crate) static STORY: LazyLock<Story> = LazyLock::new(|| block_on(record_story()));
 
 pub(crate) struct Story {
     pub(crate) scenes: Vec<Scene>,
     /// The owner's files at each of the two copies.
     pub(crate) generations: [Picture; 2],
-    /// The standby's disk after each change, for as long as the later copy has its journal.
+    /// The standby's disk after each change, for as long as the later copy's journal exists.
     pub(crate) moments: Vec<Disk>,
     /// The owner's disk at the end.
     pub(crate) owner: Disk,
 }
 
-/// One side of a conversation: the disk with which it began, and the bytes that it has heard.
+/// One side of a conversation, with its initial disk and the bytes that it received.
 pub(crate) struct Scene {
     pub(crate) call: Call,
     pub(crate) disk: Disk,
@@ -59,7 +60,7 @@ impl Call {
                     freezer: Arc::new(host.clone()),
                     max_pause: Duration::from_secs(1),
                     is_thorough: false,
-                    // A move has every frame of a copy, and flushes too.
+                    // A move uses every frame that a copy does, and also flushes.
                     ending: Ending::Move { id: 1, stopped: Box::pin(ready(Ok(()))) },
                     progress: Arc::default(),
                 };
@@ -76,7 +77,7 @@ impl Call {
     }
 }
 
-/// Passes the bytes of one direction on, and returns them.
+/// Forwards the bytes in one direction, and returns them.
 async fn tap(mut from: ReadHalf<DuplexStream>, mut to: WriteHalf<DuplexStream>) -> io::Result<Vec<u8>> {
     let mut heard = Vec::new();
     loop {
@@ -89,7 +90,7 @@ async fn tap(mut from: ReadHalf<DuplexStream>, mut to: WriteHalf<DuplexStream>) 
     }
 }
 
-/// Lets an owner make a call that its standby answers. Both must succeed.
+/// Makes an owner call its standby. Both sides must succeed.
 pub(crate) async fn converse(owner: &SimDataHost, call: Call, standby: &SimDataHost) -> [Scene; 2] {
     let owners_disk = owner.disk();
     let standbys_disk = standby.disk();
@@ -118,7 +119,7 @@ fn add_files(disk: &mut Disk) -> io::Result<()> {
     disk.link(DATA, b"grown", b"twin")
 }
 
-/// One change of each kind that a journal holds.
+/// Makes one change of each kind that a journal can record.
 fn change_files(disk: &mut Disk) -> io::Result<()> {
     disk.rename(DATA, b"folder", b"moved")?;
     disk.remove(DATA, b"reshaped")?;

@@ -1,4 +1,5 @@
-//! Bytes on a TCP connection for packets, in any pieces: each packet is where its length says, and nothing follows a mistake.
+//! Fuzzes the packet framing on a TCP connection, split into arbitrary chunks. Each packet must match its length
+//! prefix, and nothing may be parsed after an error.
 
 use postroad_cluster::limits::TCP_PACKET_BYTES_MAX;
 use postroad_transport::tcp_fallback::stream::first_packet;

@@ -1,10 +1,10 @@
-//! Join tokens as people paste them, and the proofs that joiners send.
+//! Fuzzes join tokens as users paste them, and the proofs that joining hosts send.
 
 use postroad_trust::{JoinSecret, PublicKey};
 
 use super::mutation::{Repeating, edited};
 
-/// Reads the data as a token, and as edits of a good one; an accepted token prints as it was written.
+/// Uses the data both as a token and as mutations of a valid one. An accepted token must print as it was written.
 pub fn run(data: &[u8]) {
     let good = JoinSecret::generate(&Repeating(7));
     let text = String::from_utf8_lossy(data).into_owned();

@@ -1,5 +1,5 @@
-//! Messages of every protocol: a decoded message encodes to bytes that decode to the same message, and a decoded
-//! command is applied or refused.
+//! Fuzzes the messages of every protocol. A decoded message must survive a round trip through its encoding, and a
+//! decoded command must be either applied or rejected.
 
 use std::fmt::Debug;
 
@@ -19,14 +19,14 @@ use postroad_cluster::{
 };
 use postroad_core::codec::{self, Message};
 
-/// A reader of one kind of message; true if the bytes were one.
+/// Decodes one kind of message, and returns whether the bytes were valid.
 type Reader = fn(&[u8]) -> bool;
 
 fn read<M: Message + Debug>(bytes: &[u8]) -> bool {
     match codec::decode::<M>(bytes) {
         Ok(message) => {
             let again = codec::encode(&message);
-            // Not every message can be compared; its bytes can.
+            // Compare the encodings, because not every message type supports equality.
             let message = codec::decode::<M>(&again).expect("what was written is read");
             assert_eq!(codec::encode(&message), again);
             assert!(!format!("{message:?}").is_empty());
@@ -43,14 +43,14 @@ fn apply(bytes: &[u8]) -> bool {
     let Ok(command) = codec::decode::<Command>(bytes) else { return false };
     let mut state = ClusterState::default();
     let before = state.clone();
-    // A refused command changes nothing but the number of the entry.
+    // A rejected command changes nothing except the entry number.
     if matches!(state.apply(1, command), Outcome::Refused(_)) {
         assert_eq!((&state.nodes, &state.links, &state.tokens), (&before.nodes, &before.links, &before.tokens));
     }
     true
 }
 
-/// Everything that comes over a wire or from a disk.
+/// A reader for every type that is received from the network or read from disk.
 pub const READERS: &[Reader] = &[
     read::<Command>,
     apply,
@@ -85,7 +85,7 @@ pub const READERS: &[Reader] = &[
     read::<directory::DirectoryResponse>,
 ];
 
-/// The first byte selects the type of the rest.
+/// The first byte selects the message type for the remaining bytes.
 pub fn run(data: &[u8]) {
     if let Some((kind, bytes)) = data.split_first() {
         READERS[usize::from(*kind) % READERS.len()](bytes);

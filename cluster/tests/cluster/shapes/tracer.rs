@@ -1,4 +1,5 @@
-//! A deserializer that writes down what a type asks it for, and answers with the smallest values that show everything.
+//! A deserializer that records what a type requests from it, and returns the smallest values that cover every field and
+//! variant.
 
 use std::{any::type_name, mem};
 
@@ -10,32 +11,33 @@ use serde::de::{
 
 #[derive(Default)]
 pub(super) struct Tracer {
-    /// `Type = FIELDS` and `Type::Variant NUMBER = FIELDS`.
+    /// One line per type or variant, in the form `Type = FIELDS` or `Type::Variant NUMBER = FIELDS`.
     pub(super) lines: Vec<String>,
-    /// The types with a field that has no bytes at this level.
+    /// The types with a field that is not encoded at this level.
     pub(super) with_later_fields: Vec<String>,
     /// The fields of the type that is being read.
     words: Vec<&'static str>,
-    /// For each enum, how many of its variants have been seen with all the variants within them.
+    /// For each enum, how many of its variants have been fully explored, including nested variants.
     explored: Vec<(&'static str, usize)>,
-    /// How often an enum with unseen variants was met.
+    /// How often an enum with unexplored variants was encountered.
     unfinished: usize,
-    /// The variants that hold an enum without a value, by the place of their enum. They are never written, and have no line.
+    /// The variants that contain an uninhabited enum, by the index of their own enum. They are never written and get no
+    /// line.
     unwritten: Vec<(usize, usize)>,
 }
 
-/// The word for a field without bytes.
+/// The placeholder for a field that is not encoded.
 const ABSENT: &str = "()";
 
-/// The error of an enum without a value, and what the variant around it makes of that.
+/// The error for an uninhabited enum, and the error that the enclosing variant converts it to.
 const NO_VALUE: &str = "an enum has no value";
 const READ_AGAIN: &str = "a variant is never written";
 
-/// Far more readings than a type has variants. A type that holds itself would need them without end.
+/// Far more passes than any type has variants. A recursive type would need infinitely many.
 const READINGS_MAX: usize = 10_000;
 
 impl Tracer {
-    /// Reads the type again and again, until each variant in it has been read.
+    /// Deserializes the type repeatedly, until each of its variants has been read.
     pub(super) fn trace<T: DeserializeOwned>(&mut self) {
         for _ in 0..READINGS_MAX {
             let unfinished = self.unfinished;
@@ -54,7 +56,7 @@ impl Tracer {
         panic!("{} has variants without end", type_name::<T>());
     }
 
-    /// Begins the line of a type, and returns the fields of the type around it.
+    /// Starts the line of a type, and returns the fields of the enclosing type.
     fn open(&mut self, name: &'static str) -> Vec<&'static str> {
         self.words.push(name);
         mem::take(&mut self.words)
@@ -72,7 +74,7 @@ impl Tracer {
         }
     }
 
-    /// The place of an enum in `explored`.
+    /// The index of an enum in `explored`.
     fn place_of(&mut self, key: &'static str) -> usize {
         self.explored.iter().position(|(known, _)| *known == key).unwrap_or_else(|| {
             self.explored.push((key, 0));
@@ -150,7 +152,7 @@ impl<'de> Deserializer<'de> for &mut Tracer {
     fn deserialize_tuple<V: Visitor<'de>>(self, count: usize, visitor: V) -> Result<V::Value, Error> {
         let start = self.words.len();
         let value = visitor.visit_seq(self.items(count));
-        // Keys and hashes would fill the lines.
+        // Abbreviate keys and hashes, which would otherwise fill the lines.
         if self.words[start..] == ["u8"; 32] {
             self.words.truncate(start);
             self.words.push("32*u8");
@@ -219,7 +221,7 @@ impl<'de> Deserializer<'de> for &mut Tracer {
     }
 }
 
-/// The fields of a struct, or the one item of a list or map.
+/// The fields of a struct, or the single item of a list or map.
 struct Items<'a> {
     tracer: &'a mut Tracer,
     left: usize,
