@@ -1,4 +1,4 @@
-//! The rules as data: who may import whom, which words are banned where, what may not be left in a file.
+//! The lint rules as data: allowed imports, where each word is banned, and what must not be left in a file.
 
 /// One of our crates, or a library whose use is confined to certain places.
 pub(crate) struct Import {
@@ -139,8 +139,8 @@ pub(crate) const IMPORTS: &[Import] = &[
     Import { library: "openraft-rt-tokio", allowed: &["cluster/raft/"], why: "its types change between releases" },
     Import {
         library: "quinn",
-        // Its traits are how a relay's and a node's sockets deliver what hostile buffers held.
-        // Web servers are probed as browsers would, and media has its own clients and relays: both are no matter between nodes.
+        // Fuzzing needs its traits, through which relay and node sockets deliver hostile buffers. Web servers are
+        // probed as a browser would, and media has its own clients and relays. Neither is traffic between nodes.
         allowed: &[
             "cluster/transport/",
             "tests/fuzz/",
@@ -420,11 +420,11 @@ pub(crate) const ORDER: &[Order] = &[
     },
 ];
 
-/// The actors of a capability may name only that capability's decisions. A capability is a folder in the layer `*` of both.
+/// A capability's actors may use only its own decision logic. A capability is a folder in the `*` layer of both crates.
 pub(crate) const ACTORS: &str = "actors/src/";
 pub(crate) const DECISIONS: (&str, &str) = ("postroad_cluster", "cluster/src/");
 
-/// What a file hands to the list of its kind. The list knows nothing else of the file, so this counts as no import.
+/// Items that a file registers in a list. The list uses nothing else from the file, so they do not count as imports.
 pub(crate) const REGISTERED: &[&str] = &["PAGE", "ROUTES"];
 
 /// The maximum number of files in an import cycle, excluding tests.
@@ -673,7 +673,7 @@ pub(crate) const OLD_WORD_FILES: &[&str] = &[
 /// Files that have to contain the banned words.
 pub(crate) const RULE_FILES: &[&str] = &["tests/checks/tidy.rs", "tests/checks/tidy/"];
 
-/// The one file of the tests that may have `#[path]` and allow dead code: it compiles parsers of the product for fuzzing.
+/// The only test file that may use `#[path]` and allow dead code. It compiles the product's parsers for fuzzing.
 pub(crate) const INCLUDES_PRODUCT_FILES: &str = "tests/fuzz/targets/lib.rs";
 
 /// The maximum length of a file in lines, excluding its tests.
