@@ -11,8 +11,8 @@ struct Bounded;
 #[global_allocator]
 static ALLOCATOR: Bounded = Bounded;
 
-// SAFETY: each method passes its arguments to `System` unchanged, or returns null, which the trait allows for any request.
-// Rust then aborts, and libFuzzer keeps the input.
+// SAFETY: each method passes its arguments to `System` unchanged, or returns null, which the trait allows for any
+// request. Rust then aborts, and libFuzzer keeps the input.
 unsafe impl GlobalAlloc for Bounded {
     // SAFETY: the trait requires the caller to pass a layout with a non-zero size, and this method has no other
     // requirement for it.

@@ -48,7 +48,8 @@ fn assert_passes(mut from: &TcpStream, mut to: &TcpStream, number: usize) {
     assert_eq!(received, sent, "connection {number}");
 }
 
-// DB-44, with `a_nodes_balancer_works_by_the_clusters_list_with_and_without_the_cluster` for a list from the cluster.
+// DB-44, together with `a_nodes_balancer_works_by_the_clusters_list_with_and_without_the_cluster` for a list from the
+// cluster.
 #[test]
 fn twenty_thousand_connections_need_no_threads_and_outlast_a_new_list() {
     let count = connections_allowed();

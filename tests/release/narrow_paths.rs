@@ -7,7 +7,7 @@ use postroad_test_support::{
 
 const PATH: Path = Path { is_ipv6: false, has_icmp: false };
 
-// That release sends larger packets unless its peer's handshake forbids them.
+// That release sends larger packets unless its peer forbids them in the handshake.
 #[test]
 fn a_node_of_the_fourth_release_works_with_ours_at_either_end() {
     for earlier in [WEB, DB] {

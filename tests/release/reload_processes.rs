@@ -35,7 +35,8 @@ fn epoch_at(hosts: &Hosts, word: &str) -> String {
 
 /// Replaces the holder's binary with a new copy of the same binary.
 fn install(hosts: &Hosts) {
-    // Copy in another process. A file that this process has open for writing cannot be executed while it forks others.
+    // Copy in another process. If this process had the file open for writing, a child that it forks meanwhile would
+    // inherit the descriptor and prevent the file from being executed.
     let new = hosts.path("postroad.new");
     assert!(std::process::Command::new("cp").arg(paths::program()).arg(&new).status().unwrap().success());
     fs::rename(new, hosts.path("postroad")).unwrap();

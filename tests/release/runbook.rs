@@ -253,7 +253,7 @@ impl Runbook {
         let before = self.hosts.until(AMS_2, "status", |_| true)["fingerprint"].clone();
         let answers = format!("--passphrase-file {passphrase} --authority-passphrase-file {passphrase} --yes");
         let restore = format!("{} {answers}", self.next("restore"));
-        // Two clusters could each run a replica of a strict workload.
+        // The restore is rejected, because two clusters could each run a replica of a strict workload.
         self.hosts.say(SPARE, &restore).failed(3, "RECOVERY_REFUSED");
         assert!(!fs::exists(&new).unwrap());
         self.reinstall(AMS_2);

@@ -138,7 +138,7 @@ impl EngineBed {
         }
     }
 
-    /// Boots the host, with an empty `/run`, and starts its engine. `hosts.start(host)` starts its node.
+    /// Boots the host with an empty `/run`, and starts its engine. Call `hosts.start(host)` to start its node.
     pub fn power_on(&self, host: usize) {
         self.engine(host).boot();
         self.plug(host, true);

@@ -122,7 +122,8 @@ impl NarrowFleet {
         self.hosts.signal(relay, Signal::KILL);
     }
 
-    /// One connection carries messages and transfers in both directions, before and after its relay is killed.
+    /// Asserts that one connection carries messages and transfers in both directions, before and after its relay is
+    /// killed.
     pub fn assert_link_survives_its_relay(&mut self) {
         const PORT: u16 = 7_000;
         let listener = self.hosts.networks().on(DB, || TcpListener::bind(("127.0.0.1", PORT)).unwrap());

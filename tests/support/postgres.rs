@@ -152,7 +152,7 @@ impl PostgresCluster {
         let mut initdb = self.program("initdb");
         initdb.args(["--auth=trust", "--username=admin", "--no-sync", "--encoding=UTF8", "--locale=C", "--pgdata"]);
         Self::run(initdb.arg(&data));
-        // The administrator and replication connect without a password, as on a machine's own socket.
+        // The administrator and replication connect without a password, as they would over a local socket.
         let rules = "host replication all 127.0.0.1/32 trust\nhost all admin 127.0.0.1/32 trust\n\
                      host all admin 10.98.0.0/16 trust\n\
                      host all all all scram-sha-256\n";

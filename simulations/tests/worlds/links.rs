@@ -138,7 +138,7 @@ fn a_target_registers_more_links_than_a_connection_takes_requests() {
     run(|| async {
         let mut fleet = Fleet::new(314, PathCondition::default(), 0).await;
         let (web, db, more) = (fleet.web, fleet.db, 4 * CALLS_PER_PEER_MAX as u16);
-        // Running nodes would get a snapshot with all grants for each new link.
+        // Stop the nodes, which would otherwise receive a snapshot with all grants for each new link.
         fleet.world.stop(web).await;
         fleet.world.stop(db).await;
         for port in 10_000..10_000 + more {

@@ -157,8 +157,9 @@ async fn lose_host_during(method: &str, is_reused: bool) -> (Result<usize, Failu
     (ended.answer, hosts)
 }
 
-// AV-45, with `a_post_whose_host_vanishes_fails_and_is_not_repeated`, `a_request_is_repeated_where_that_is_safe` for the
-// other methods, and `requests_reach_a_replica_that_answers` for the status 502 of such a failure.
+// AV-45, together with `a_post_whose_host_vanishes_fails_and_is_not_repeated`,
+// `a_request_is_repeated_where_that_is_safe` for the other methods, and `requests_reach_a_replica_that_answers` for the
+// status 502 of such a failure.
 #[test]
 fn a_get_whose_host_vanishes_is_answered_by_another_replica() {
     for is_reused in [false, true] {

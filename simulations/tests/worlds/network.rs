@@ -100,7 +100,7 @@ async fn a_slow_path_takes_its_time_and_loses_what_would_wait_too_long() {
     for _ in 0..100 {
         send(&*one, at(TWO, 9), &[0; 1_000], None);
     }
-    // 200 ms of queue hold two or three packets of 100 ms each.
+    // A queue of 200 ms holds two or three packets that take 100 ms each.
     let got = count(&*two).await;
     assert!((2..=4).contains(&got), "{got}");
     assert!(begin.elapsed() >= Duration::from_millis(200));

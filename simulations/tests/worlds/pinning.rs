@@ -137,7 +137,7 @@ fn a_local_relay_refuses_a_false_policy_pins_the_agreed_keys_and_is_audited_ever
     });
 }
 
-// The relay is simulated by this release's code, so it gets a policy that its own log cannot disprove.
+// The relay runs this release's code, so the test sends it a policy that its own log cannot disprove.
 #[test]
 fn status_shows_the_manual_procedure_for_a_local_relay_of_an_older_release_that_cannot_pin_again() {
     run(|| async {

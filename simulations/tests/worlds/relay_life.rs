@@ -305,7 +305,7 @@ fn a_protected_relay_carries_and_votes_and_refuses_what_touches_its_host() {
     });
 }
 
-// A verdict needs two voters, and the two remote relays are among the only three that are left.
+// A verdict needs two voters, and only three remain, two of which are the remote relays.
 #[test]
 fn relays_vote_on_a_database_server_unless_they_are_protected() {
     for is_protected in [false, true] {

@@ -71,7 +71,7 @@ async fn rollout_ends(world: &World, state: RolloutState) {
     until(&format!("the rollout is {state:?}"), seconds(60), has_ended).await;
 }
 
-/// A strict workload that has proven the value `first` on `web`, with `db` standing by. `par` runs workloads too.
+/// A strict workload on `web`, proven with the secret value `first`. `db` is the standby, and `par` can run workloads.
 async fn running(seed: u64) -> World {
     let world = world_with(seed, &[WEB, DB, PAR]).await;
     set(&world, AMS, "first\n").await.unwrap();

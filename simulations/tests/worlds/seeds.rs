@@ -42,7 +42,7 @@ fn drains_are_hardly_felt() {
     assert!(report.longest_stall < std::time::Duration::from_millis(200), "{report}");
 }
 
-// Random updates of every kind of workload, among random faults.
+// Random updates of every kind of workload, combined with random faults.
 #[test]
 fn random_rollouts_keep_their_promises() {
     run_rollouts(Kind::Strict);

@@ -29,7 +29,7 @@ use crate::{
     workload::{AMS, DB, FRA, INGRESS, PAR, PORT, WEB, answer, api, change, connect, cut, drain, order, record, spec},
 };
 
-/// The hosts after `web` and `db`. Programs on `par` connect to the workload.
+/// The hosts that follow `web` and `db`. Programs on `par` connect to the workload.
 const ONE: usize = 5;
 const TWO: usize = 6;
 

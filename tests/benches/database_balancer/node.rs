@@ -153,7 +153,7 @@ fn answer(says: &Says) -> Vec<u8> {
     let mut values = names.clone();
     for (name, value) in row {
         names.extend(name.as_bytes());
-        // No table, no column, the type `text`, any length, no modifier, as text.
+        // The column description: no table, no column number, type `text`, variable length, no modifier, text format.
         names.extend(b"\0\0\0\0\0\0\0\0\0\0\x19\xff\xff\xff\xff\xff\xff\0\0");
         values.extend((value.len() as u32).to_be_bytes());
         values.extend(value.as_bytes());

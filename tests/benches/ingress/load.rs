@@ -1,4 +1,4 @@
-//! CPU time, rate and latency of requests, with `h2load` as the client.
+//! Measures the CPU time, rate and latency of requests, with `h2load` as the client.
 
 use std::{fs, process::Command};
 

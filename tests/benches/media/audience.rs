@@ -1,4 +1,4 @@
-//! A publisher and its viewers, each with a session of its own.
+//! A publisher and its viewers, each with its own session.
 
 use std::{
     sync::{Arc, atomic::Ordering::Relaxed},

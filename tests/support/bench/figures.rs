@@ -1,4 +1,4 @@
-//! Medians and quantiles of measurements.
+//! Computes medians and quantiles of measurements.
 
 /// Returns the quantile for `share`, which is between 0 and 1. Returns 0 if there are no values.
 pub fn quantile(values: &[f64], share: f64) -> f64 {

@@ -167,7 +167,7 @@ impl Engine {
         self.path("docker.sock")
     }
 
-    /// A process that is in the host's namespaces for as long as the host has power.
+    /// The pid of a process that stays in the host's namespaces while the host is powered on.
     pub fn host_pid(&self) -> String {
         self.processes().host.as_ref().expect("the host has power").1.clone()
     }

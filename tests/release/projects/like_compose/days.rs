@@ -284,7 +284,7 @@ fn a_day_of_a_project_on_one_host_differs_only_as_check_has_said() {
     }
 }
 
-// A scratch mount gives each replica new containers, as a lease does, and needs no failover at a reboot.
+// Like a lease, a scratch mount gives each replica new containers, but it needs no failover on a reboot.
 #[test]
 fn a_day_of_a_project_with_new_containers_differs_only_as_check_has_said() {
     live_a_day(3, "--mount spool=scratch");
