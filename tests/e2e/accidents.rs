@@ -1,5 +1,6 @@
-//! Accidents of a usual year, on real processes: a node that is killed under load, one whose cable is pulled, a burst
-//! of connections, a fleet that was off for longer than its certificates last, and a control node with a wrong address.
+//! Everyday failures, tested with real processes: a node that is killed under load, a node that loses its network, a
+//! burst of connections, a cluster that was off until its certificates expired, and a control node with a wrong
+//! address.
 
 mod backups;
 
@@ -17,7 +18,7 @@ use postroad_test_support::{
 use rustix::process::{Signal, kill_process};
 use serde_json::Value;
 
-/// A cluster of one control node, a consumer and a target, with a link from the second to the third.
+/// Starts a cluster with a control node, a consumer and a target, and adds a link from the consumer to the target.
 fn linked(serve: fn(TcpStream)) -> (Hosts, SocketAddr) {
     let mut hosts = Hosts::new(3);
     hosts.init_cluster();
@@ -49,7 +50,7 @@ fn connect(address: SocketAddr) -> TcpStream {
     stream
 }
 
-/// Sends for ever, as a dump that has not ended.
+/// Sends data forever, like a database dump that is still in progress.
 fn endless(mut stream: TcpStream) {
     while stream.write_all(&[7; 8_192]).is_ok() {}
 }
@@ -63,12 +64,12 @@ fn echo(mut stream: TcpStream) {
     }
 }
 
-/// Reads until the stream ends, and returns how.
+/// Reads until the stream ends, and returns how it ended.
 fn end_of(mut stream: TcpStream) -> io::Result<u64> {
     io::copy(&mut stream, &mut io::sink())
 }
 
-// A backup that ends early must not look complete, whichever node is killed.
+// A truncated backup must not look complete, regardless of which node is killed.
 #[test]
 fn a_killed_node_ends_no_stream_cleanly() {
     for killed in [1, 2] {
@@ -79,7 +80,8 @@ fn a_killed_node_ends_no_stream_cleanly() {
         std::thread::sleep(Duration::from_millis(200));
         hosts.signal(killed, Signal::KILL);
         if killed == 2 {
-            // The consumer waits for the target's return; its own end then tells the client the truth too.
+            // The consumer waits for the target to return. When the consumer is killed too, the client must still see
+            // an error.
             std::thread::sleep(Duration::from_secs(1));
             hosts.signal(1, Signal::KILL);
         }
@@ -92,8 +94,8 @@ fn a_killed_node_ends_no_stream_cleanly() {
     }
 }
 
-// Eight hosts, each in a network of its own: one is killed under load, another one loses its network. Monitoring on any
-// other host sees both, and when they are back.
+// Each of eight hosts has its own network namespace. One is killed under load, and another loses its network.
+// Monitoring on any other host reports both failures, and later their recovery.
 #[test]
 fn a_dead_and_a_cut_off_host_of_eight_are_named_on_another_one() {
     const NAMES: [&str; 8] = ["ams-1", "fra-1", "web-1", "db-1", "cph-1", "nyc-1", "osl-1", "par-1"];
@@ -140,7 +142,7 @@ fn a_dead_and_a_cut_off_host_of_eight_are_named_on_another_one() {
     hosts.until(observer, "status", |status| silent(status).is_empty());
 }
 
-// As many connections at once as an application's pool opens after its own restart.
+// Opens as many concurrent connections as an application's connection pool does after a restart.
 #[test]
 fn a_burst_of_connections_waits_and_none_is_reset() {
     let (hosts, listen) = linked(echo);
@@ -155,7 +157,7 @@ fn a_burst_of_connections_waits_and_none_is_reset() {
     }
 }
 
-// Certificates last for eight days. A clock that counts from the host's boot shows three weeks more after the restart.
+// Certificates are valid for eight days. After the restart, the clock that counts from boot is three weeks ahead.
 #[test]
 fn a_fleet_that_was_off_for_weeks_comes_back_by_itself() {
     let (mut hosts, listen) = linked(echo);
@@ -177,7 +179,7 @@ fn a_fleet_that_was_off_for_weeks_comes_back_by_itself() {
     assert!(hosts.log(1).contains("the certificate had expired"), "it says what it did: {}", hosts.log(1));
 }
 
-// The others send to the address that they know, so this node hears of no leader and has to ask for one.
+// The other nodes send to the old address, so this node never hears from a leader and has to ask for one.
 #[test]
 fn a_control_node_that_nobody_can_reach_corrects_its_address() {
     let mut hosts = Hosts::new(3);
@@ -195,7 +197,7 @@ fn a_control_node_that_nobody_can_reach_corrects_its_address() {
             control["members"].as_array().is_some_and(|members| members.iter().any(|one| one["address"] == *address))
         });
         if address != hosts.address(2) {
-            // So that the leader that this node remembers is not the one of now.
+            // Change the leader, so that the leader that this node remembers is out of date.
             hosts.say(0, "control step-down").done();
             hosts.until(0, "control list", |control| control["leader"] == 2);
         }

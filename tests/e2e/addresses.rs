@@ -1,4 +1,5 @@
-//! Real hosts with a second address or without IPv6, and a real name with an address that drops packets.
+//! Tests on real hosts that have a second address or no IPv6, and with a host name whose preferred address drops
+//! packets.
 
 use std::{
     fs,
@@ -19,22 +20,23 @@ const AMS: usize = 0;
 const WEB: usize = 1;
 const DB: usize = 2;
 
-/// A further address of ams-1, which the kernel never chooses by itself.
+/// An additional address of ams-1 that the kernel never selects automatically.
 const SECOND: &str = "10.97.0.101";
 
-/// An address that drops what db-1 sends. It is so near to that host's own that the resolver prefers it.
+/// An address that drops packets from db-1. It is so close to db-1's own address that the resolver prefers it.
 const SILENT: &str = "10.97.0.7";
 
 fn shell(hosts: &Hosts, host: usize, line: &str) {
     assert!(hosts.networks().command(host, "sh").args(["-c", line]).status().unwrap().success(), "{line}");
 }
 
-/// Runs a program that ends with the hosts.
+/// Starts a program that is stopped when `hosts` is dropped.
 fn start(hosts: &mut Hosts, host: usize, command: &mut Command) {
     hosts.nodes[host] = Some(command.stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap());
 }
 
-/// Waits until a port of the second address answers web-1. A connected socket takes no answer from another address.
+/// Waits until a port on the second address responds to web-1. The socket is connected, so it ignores responses from
+/// other addresses.
 fn ask(hosts: &Hosts, port: u16, request: &[u8]) {
     let socket = hosts.networks().on(WEB, || UdpSocket::bind("0.0.0.0:0").unwrap());
     socket.connect((SECOND, port)).unwrap();
@@ -64,7 +66,7 @@ fn links_and_dns_work_by_a_second_address_a_name_with_several_and_localhost() {
         hosts.say(host, &Hosts::join(&hosts.token("node"), name)).done();
     }
     hosts.start(WEB);
-    // The file of names is replaced for this node alone.
+    // Replace `/etc/hosts` for this node only.
     fs::write(hosts.path("names"), format!("{SILENT} database\n{SECOND} database\n")).unwrap();
     let (inner, mut node) = (hosts.command(DB, &["node"]), Command::new("unshare"));
     node.args(["--mount", "sh", "-c", "mount --bind \"$0\" /etc/hosts && exec \"$@\""]).arg(hosts.path("names"));
@@ -105,7 +107,8 @@ fn the_media_balancer_answers_from_the_address_that_was_dialled() {
         balancer.arg(format!("--{name}")).arg(hosts.path(name));
     }
     start(&mut hosts, AMS, &mut balancer);
-    // A QUIC server answers a long header of a reserved version with the versions that it speaks (RFC 9000, 6.1).
+    // A QUIC server responds to a long header with a reserved version by listing its supported versions (RFC 9000,
+    // 6.1).
     let mut probe = [8; 1_200];
     probe[..5].copy_from_slice(&[0xc0, 0x1a, 0x1a, 0x1a, 0x1a]);
     ask(&hosts, 4_443, &probe);

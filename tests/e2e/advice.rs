@@ -1,4 +1,4 @@
-//! Advice on small fleets agrees with `setup`, and calls hosts by their names.
+//! The advice for small clusters is consistent with `setup` and refers to hosts by name.
 
 use std::{fs, net::TcpListener, os::unix::fs::PermissionsExt as _};
 
@@ -24,7 +24,7 @@ fn advice_leads_from_one_host_to_three_voters_and_never_to_two() {
         |status: &Value, command: &str| hint(status, "CONTROL_FEW_VOTERS").is_some_and(|hint| hint.contains(command));
     hosts.until(0, "status", |status| advises(status, "node add root@HOST root@HOST"));
 
-    // This is how `setup` leaves two hosts.
+    // This is the state in which `setup` leaves a cluster of two hosts.
     hosts.join_control(1, "fra-1");
     hosts.promote(1, "fra-1").done();
     hosts.say(0, "control demote fra-1").done();

@@ -1,4 +1,5 @@
-//! Alert messages: a real node sends those of a problem and of its end to a web server, a program and a mail server.
+//! Alert delivery. A real node notifies a web server, a program and a mail server when a problem starts and when it is
+//! resolved.
 
 use std::{
     collections::BTreeMap,
@@ -32,7 +33,7 @@ use serde_json::Value;
 
 const SECRET: &str = "a secret of the test";
 
-/// A request that a web server got.
+/// A request received by the test web server.
 #[derive(Clone, Debug)]
 struct Request {
     line: String,
@@ -40,7 +41,7 @@ struct Request {
     body: String,
 }
 
-/// A server that keeps what it gets.
+/// A server that records what it receives.
 #[derive(Clone)]
 struct Server<T> {
     port: u16,
@@ -66,7 +67,7 @@ impl<T: Clone + Send + 'static> Server<T> {
     }
 }
 
-/// Reads one request and answers with what `status` says of it; a body may follow after `|`.
+/// Reads one request and responds with the status that `status` returns for it. A body may follow the status after `|`.
 fn answer(stream: TcpStream, status: impl Fn(&Request) -> &'static str) -> Option<Request> {
     let mut reader = BufReader::new(stream);
     let mut lines = Vec::new();
@@ -94,7 +95,8 @@ fn take_mail(stream: TcpStream) -> Option<String> {
     take_mail_unless(stream, |_| None)
 }
 
-/// Takes one mail by SMTP, and returns it after the commands with their replies. `refusal` may give another reply to each.
+/// Accepts one message over SMTP. Returns the commands and their replies, followed by the message. `refusal` can
+/// override the reply to any command.
 fn take_mail_unless(stream: TcpStream, refusal: impl Fn(&str) -> Option<&'static str>) -> Option<String> {
     let mut writer = stream.try_clone().ok()?;
     let mut say = |text: &str| writer.write_all(format!("{text}\r\n").as_bytes()).ok();
@@ -133,7 +135,7 @@ fn take_mail_unless(stream: TcpStream, refusal: impl Fn(&str) -> Option<&'static
     }
 }
 
-/// The message in a request whose signature is right.
+/// Verifies the request's signature and returns its message.
 fn signed(request: &Request) -> Value {
     let signature = &request.headers["postroad-signature"];
     let (time, mac) = signature.strip_prefix("t=").unwrap().split_once(",v1=").unwrap();
@@ -144,7 +146,7 @@ fn signed(request: &Request) -> Value {
     serde_json::from_str(&request.body).unwrap()
 }
 
-/// Waits until something is there.
+/// Polls until `find` returns a value.
 fn until<T>(what: &str, mut find: impl FnMut() -> Option<T>) -> T {
     let deadline = Instant::now() + PATIENCE;
     loop {
@@ -158,7 +160,7 @@ fn until<T>(what: &str, mut find: impl FnMut() -> Option<T>) -> T {
 
 #[test]
 fn a_problem_and_its_end_are_notified_through_every_integration() {
-    // The first alert message of a problem fails.
+    // The first delivery of an alert for a new problem fails.
     let attempts = AtomicUsize::new(0);
     let web = Server::start(move |stream| {
         answer(stream, |request| {
@@ -189,7 +191,7 @@ fn a_problem_and_its_end_are_notified_through_every_integration() {
     assert!(!shown.contains("key=7") && shown.contains("(not shown)"), "addresses may hold secrets: {shown}");
     hosts.init_cluster();
 
-    // A test arrives everywhere.
+    // A test alert reaches every integration.
     let tests = hosts.say(0, "alert test").done();
     let integrations: Vec<&str> =
         tests.as_array().unwrap().iter().map(|test| test["integration"].as_str().unwrap()).collect();
@@ -202,7 +204,7 @@ fn a_problem_and_its_end_are_notified_through_every_integration() {
         (heartbeats >= 2).then_some(())
     });
 
-    // A real problem begins: a balancer that its node has no file for.
+    // Cause a real problem: a balancer whose node has no configuration file for it.
     hosts.say(0, "balancer add orders --to db-1=127.0.0.1:1 --on ams-1").done();
     let messages = |event: &str| {
         let posted = web.got().into_iter().filter(|request| request.line.starts_with("POST"));
@@ -222,7 +224,7 @@ fn a_problem_and_its_end_are_notified_through_every_integration() {
         "{list}"
     );
 
-    // It ends.
+    // Resolve the problem.
     hosts.say(0, "balancer remove orders --yes").done();
     let over = until("its end is notified", || messages("end").pop());
     assert_eq!((&over["problems"][0]["code"], messages("begin").len()), (&problem["code"], 2), "{over}");
@@ -261,12 +263,12 @@ fn what_does_not_arrive_is_said() {
     let said = test.json["data"].to_string();
     assert!(said.contains("redirect") && said.contains("/nowhere") && !said.contains("/secret"), "{said}");
     assert!(web.got().iter().all(|request| request.line.starts_with("POST /secret ")), "no redirect is followed");
-    // One control node alone is a problem, and nobody can be notified of it.
+    // Having only one control node is a problem, and its alert cannot be delivered.
     let status = hosts.until(0, "status", |status| {
         status["problems"].as_array().unwrap().iter().any(|problem| problem["code"] == "ALERT_UNDELIVERED")
     });
     assert_eq!(status["severity"], "degraded");
-    // The command may have failed first.
+    // The command integration may have failed before the webhook.
     let list = hosts.until(0, "alert list", |list| list["failures"]["webhook"].is_string());
     assert!(list["failures"]["webhook"].as_str().unwrap().contains("redirect"), "{list}");
     assert!(list["open"][0]["notified"].is_null() && !list["waiting"].as_array().unwrap().is_empty(), "{list}");
@@ -345,7 +347,7 @@ fn addresses_are_used_as_curl_uses_them_and_each_service_gets_its_format() {
     assert!(request.body.contains("\"content\":\"harbour: this is a test"), "{request:?}");
     hosts.signal(0, Signal::TERM);
 
-    // Only the proxy of the node's environment answers.
+    // Only the proxy that is set in the node's environment responds.
     hosts.configure(0, &format!("[alert]\nwebhook = \"http://127.0.0.1:{closed}/topic\"\nformat = \"ntfy\"\n"));
     let mut proxied = hosts.command(0, &["node"]);
     proxied.env("http_proxy", format!("http://127.0.0.1:{port}")).stdout(Stdio::null()).stderr(Stdio::null());
@@ -362,7 +364,7 @@ fn addresses_are_used_as_curl_uses_them_and_each_service_gets_its_format() {
     );
     hosts.configure(0, &config);
     hosts.start(0);
-    // The failure is the notifier's own state and `notified` is the cluster's, so either may show first.
+    // The failure is local to the notifier, whereas `notified` is cluster state, so either may appear first.
     let list = hosts.until(0, "alert list", |list| {
         !list["failures"]["webhook"].is_null() && !list["open"][0]["notified"].is_null()
     });

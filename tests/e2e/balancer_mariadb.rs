@@ -1,5 +1,5 @@
-//! The database balancer with real MariaDB 10.11: a primary and a GTID replica that read PROXY headers themselves, with
-//! the mariadb client.
+//! Tests the database balancer with the `mariadb` client and real MariaDB 10.11 servers: a primary and a GTID replica,
+//! both of which accept PROXY headers natively.
 
 use std::{
     fs,
@@ -17,7 +17,7 @@ fn balance(cluster: &Mariadb, language: &str) -> Balancer {
     balance_with(cluster, language, "")
 }
 
-/// `more` are lines of `[monitor]`.
+/// `more` contains additional lines for the `[monitor]` section.
 fn balance_with(cluster: &Mariadb, language: &str, more: &str) -> Balancer {
     let proxy = format!("engine = \"mariadb\"\nsource = \"{BALANCER}\"\nlanguage = \"{language}\"");
     let monitor = format!(
@@ -38,7 +38,8 @@ fn asked(port: u16, more: &[&str], query: &str) -> String {
     String::from_utf8(output.stdout).unwrap().trim().to_owned()
 }
 
-/// What the client prints when it fails. One that would use TLS first warns about an unsigned certificate.
+/// Returns the client's error output. TLS is disabled, because the client would otherwise first warn about an unsigned
+/// certificate.
 #[track_caller]
 fn refused(port: u16) -> String {
     let output = application(port, &["--skip-ssl"], "SELECT 1");
@@ -46,7 +47,7 @@ fn refused(port: u16) -> String {
     String::from_utf8(output.stderr).unwrap().trim().to_owned()
 }
 
-/// A client with a persistent connection.
+/// Starts a client with a persistent connection.
 fn session(port: u16) -> Child {
     let mut client = Command::new("mariadb");
     client.env_clear().env("PATH", "/usr/bin:/bin").env("MYSQL_PWD", APPLICATION_PASSWORD);
@@ -56,7 +57,7 @@ fn session(port: u16) -> Child {
 }
 
 // DB-6, DB-7, DB-12, DB-13, DB-23, DB-31, DB-34
-// DB-17 takes two tests: MariaDB's rights and the probes' address (here); `pg_monitor`.
+// DB-17 takes two tests: MariaDB's privileges and the source address of probes (here); `pg_monitor`.
 #[test]
 fn mariadb_sees_the_clients_address_and_a_failover_with_an_epoch_is_followed() {
     let Some(mut cluster) = Mariadb::start(1) else { return };
@@ -82,7 +83,7 @@ fn mariadb_sees_the_clients_address_and_a_failover_with_an_epoch_is_followed() {
     assert_eq!(refused(french.rw), "ERROR 9043 (HY000): aucun nœud disponible pour les connexions RW");
 }
 
-/// The session does not use the balancer, and its account is not the monitor's.
+/// The session bypasses the balancer and does not use the monitoring account.
 fn active_sessions_are_counted(cluster: &Mariadb, balancer: &Balancer) {
     let has_active = |count: u64| Some(balancer.node("1")).filter(|node| node["active"] == count);
     let mut open = session(cluster.port(0));
@@ -108,13 +109,13 @@ fn a_node_that_takes_no_header_from_this_address_says_so(cluster: &Mariadb) {
     assert!(node["probe_error"].as_str().unwrap().contains("PROXY header"), "{node}");
 }
 
-/// The account matches the client's address, which the process list shows too, while the connection comes from the
-/// balancer's.
+/// Both the account match and the process list use the client's address, even though the connection comes from the
+/// balancer's address.
 fn the_node_sees_the_client(cluster: &Mariadb, balancer: &Balancer) {
     let host = asked(balancer.rw, &[], "SELECT host FROM information_schema.processlist WHERE id = CONNECTION_ID()");
     assert!(host.starts_with("127.0.0.1:"), "{host}");
     assert_eq!(asked(balancer.rw, &[], "SELECT CURRENT_USER()"), "application@127.0.0.1");
-    // The probes are the balancer's own.
+    // Probes come from the balancer's own address.
     let monitors = cluster.ask(
         0,
         "SELECT DISTINCT SUBSTRING_INDEX(host, ':', 1) FROM information_schema.processlist WHERE user = 'monitor'",
@@ -158,7 +159,7 @@ fn two_writable_nodes_are_refused_until_one_has_a_higher_epoch(cluster: &Mariadb
         String::from_utf8_lossy(&output.stderr).contains("9043").then_some(())
     });
     assert_eq!(balancer.primary(), None);
-    // With close_rw_on_primary_change the open one is closed, which shows at its next query.
+    // `close_rw_on_primary_change` closes the open connection, which the client notices on its next query.
     typed.write_all(b"SELECT 1;\n").unwrap();
     drop(typed);
     let ended = open.wait_with_output().unwrap();
@@ -234,7 +235,7 @@ fn trouble_of_the_monitor_stays_unnoticed(cluster: &Mariadb, balancer: &Balancer
     drop(typed);
     assert_eq!(open.wait_with_output().unwrap().stdout, b"still open\n");
 
-    // Fifteen probes, of which few log in.
+    // Only a few of the fifteen probes attempt to log in.
     let demanding = balance_with(cluster, "en", "tls = \"required\"");
     demanding.reported("1", "probe_error", "the node offers none");
     until("more probes", || (demanding.node("1")["failures"].as_u64()? >= 15).then_some(()));
@@ -259,7 +260,7 @@ fn transactions_of_another_source_do_not_hide_a_replicas_lag() {
     let nodes = cluster.lines().lines().take(2).collect::<Vec<_>>().join("\n");
     let monitor = format!("user = \"monitor\"\npassword = \"{MONITOR_PASSWORD}\"\nperiod_ms = 300");
     let balancer = Balancer::start(&proxy, &nodes, &monitor, "max_lag_seconds = 1");
-    // The other source has a domain of its own, or by default that of the primary.
+    // The other replication source either has its own GTID domain or, by default, shares the primary's domain.
     for domain in [7, 0] {
         cluster.ask(2, &format!("SET gtid_domain_id = {domain}, gtid_seq_no = 5000; CREATE DATABASE other{domain}"));
         until("its arrival", || cluster.ask(1, "SELECT @@gtid_slave_pos").find(&format!("{domain}-3-5000")));

@@ -1,11 +1,12 @@
-//! The database balancer with the releases of MySQL: a test server answers as 5.7, 8.0 and 8.4 do, and refuses
-//! statements that these do not know.
+//! Tests the database balancer against several MySQL releases. A mock server responds like 5.7, 8.0 or 8.4, and rejects
+//! statements that the release does not support.
 
 use std::{fs, process::Command};
 
 use postroad_test_support::{balancer::Balancer, mysql_node::MysqlNode, paths, servers::until};
 
-// 8.0.22 renamed the list of replicas, 8.4 removed the old names and renamed the log's status.
+// 8.0.22 renamed the statement that lists replicas. 8.4 removed the old names and renamed the statement for the binary
+// log status.
 #[test]
 fn mysql_is_probed_with_the_statements_of_each_release() {
     for version in ["5.7.44-log", "8.0.21", "8.0.36", "8.4.3"] {
@@ -27,7 +28,7 @@ fn mysql_is_probed_with_the_statements_of_each_release() {
     }
 }
 
-// `POSTROAD_CONFIG` holds for all commands, so it may name a node's file.
+// `POSTROAD_CONFIG` applies to all commands, so it may point to a node's configuration file.
 #[test]
 fn the_status_is_found_through_a_nodes_configuration() {
     let node = MysqlNode::start_as(Some("8.4.3"), "1", "PRIMARY", "");

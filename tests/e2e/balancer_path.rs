@@ -1,5 +1,5 @@
-//! The database balancer with a custom engine: PROXY headers from and to HAProxy, a gigabyte of data, nodes that refuse
-//! or drop connections, and too few file descriptors.
+//! Tests the database balancer with a custom engine: PROXY headers from and to HAProxy, a gigabyte of data, nodes that
+//! refuse or drop connections, and file descriptor exhaustion.
 
 use std::{
     fs,
@@ -28,7 +28,7 @@ use socket2::{Domain, Socket, Type};
 const MONITOR: &str =
     "user = \"monitor\"\npassword = \"watching\"\ntls = \"disabled\"\nperiod_ms = 300\ntimeout_ms = 2000";
 
-/// A balancer of custom nodes; `proxy` has more lines of `[proxy]`.
+/// Starts a balancer for custom nodes. `proxy` contains additional lines for the `[proxy]` section.
 fn balance(proxy: &str, nodes: &str) -> Balancer {
     balance_by(MONITOR, proxy, nodes)
 }
@@ -43,7 +43,7 @@ fn leads(balancer: &Balancer, primary: &str) {
     until("the primary", || (balancer.primary().as_deref() == Some(primary)).then_some(()));
 }
 
-/// Connects from a local address.
+/// Connects from the given source address.
 fn connect_from(source: &str, port: u16) -> TcpStream {
     let socket = Socket::new(Domain::IPV4, Type::STREAM, None).unwrap();
     let source: IpAddr = source.parse().unwrap();
@@ -55,10 +55,10 @@ fn connect_from(source: &str, port: u16) -> TcpStream {
     stream
 }
 
-/// The node's first answer: its id, and the client's address as it sees it.
+/// Reads the node's greeting, which contains its ID and the client address that it sees.
 fn greeting(mut stream: &TcpStream) -> std::io::Result<String> {
     let mut line = String::new();
-    // Byte by byte, so that nothing after it is read.
+    // Read one byte at a time, so that nothing after the greeting is consumed.
     let mut byte = [0; 1];
     loop {
         stream.read_exact(&mut byte)?;
@@ -88,7 +88,7 @@ fn a_custom_engine_is_routed_by_its_epoch_and_sees_the_clients() {
         let client = connect_from("127.0.0.5", port);
         assert_eq!(greeting(&client).unwrap(), format!("{node} {}", address(&client)));
     }
-    // The second is elected; the first does not know it yet, but has the lower epoch.
+    // The second node is elected. The first does not know that yet, but it has the lower epoch.
     let mut open = connect_from("127.0.0.5", balancer.rw);
     greeting(&open).unwrap();
     {
@@ -105,7 +105,7 @@ fn a_custom_engine_is_routed_by_its_epoch_and_sees_the_clients() {
     assert!(greeting(&connect_from("127.0.0.5", balancer.rw)).unwrap().starts_with("n2 "));
 }
 
-/// Whether the balancer resets a client that begins with `bytes`.
+/// Asserts that the balancer resets a client whose first bytes are `bytes`.
 #[track_caller]
 fn assert_refused(port: u16, bytes: &[u8]) {
     let mut client = connect_from("127.0.0.1", port);
@@ -114,8 +114,8 @@ fn assert_refused(port: u16, bytes: &[u8]) {
     assert!(matches!(refused.kind(), ErrorKind::ConnectionReset | ErrorKind::UnexpectedEof), "{bytes:?}: {refused}");
 }
 
-// Every kind of valid and invalid PROXY header, from a trusted address and from another.
-// DB-34 takes two tests: the refusal (here); a direct session beside a `source`.
+// Sends every kind of valid and invalid PROXY header, from a trusted and an untrusted address.
+// DB-34 takes two tests: the rejection (here); a direct session when `source` is set.
 #[test]
 fn headers_are_required_from_trusted_addresses_and_forwarded_unread_from_others() {
     let node = MysqlNode::start("n1", "NONE", "");
@@ -125,14 +125,14 @@ fn headers_are_required_from_trusted_addresses_and_forwarded_unread_from_others(
         source: "203.0.113.9:51000".parse().unwrap(),
         destination: "198.51.100.1:3306".parse().unwrap(),
     };
-    // A byte at a time.
+    // Send one byte at a time.
     let mut client = connect_from("127.0.0.1", balancer.rw);
     client.set_nodelay(true).unwrap();
     for byte in told.encode() {
         client.write_all(&[byte]).unwrap();
     }
     assert_eq!(greeting(&client).unwrap(), "n1 203.0.113.9:51000");
-    // LOCAL, also with an address block; UNSPEC: the real peer.
+    // LOCAL (with or without an address block) and UNSPEC both fall back to the real peer address.
     let mut local_with_block = told.encode();
     local_with_block[12] = 0x20;
     let mut unspecified = told.encode();
@@ -142,7 +142,7 @@ fn headers_are_required_from_trusted_addresses_and_forwarded_unread_from_others(
         client.write_all(&header).unwrap();
         assert_eq!(greeting(&client).unwrap(), format!("n1 {}", address(&client)));
     }
-    // The greatest length, and the bytes after it are the client's.
+    // A header of maximum length. The bytes after it are client data.
     let mut long = told.encode();
     long[14..16].copy_from_slice(&u16::MAX.to_be_bytes());
     let filling = usize::from(u16::MAX) - 12 - 3;
@@ -156,7 +156,7 @@ fn headers_are_required_from_trusted_addresses_and_forwarded_unread_from_others(
     let mut hello = [0; 5];
     client.read_exact(&mut hello).unwrap();
     assert_eq!(&hello, b"hello");
-    // Unknown command, family and version; version 1 text; none at all.
+    // An unknown command, family or version, a version 1 text header, and no header at all.
     for (at, value) in [(12, 0x22), (12, 0x11), (13, 0x41)] {
         let mut bytes = told.encode();
         bytes[at] = value;
@@ -164,9 +164,9 @@ fn headers_are_required_from_trusted_addresses_and_forwarded_unread_from_others(
     }
     assert_refused(balancer.rw, b"PROXY TCP4 203.0.113.9 198.51.100.1 51000 3306\r\n");
     assert_refused(balancer.rw, b"\x0a\0\0\x01nothing of the kind");
-    // Nothing at all: at the deadline.
+    // A client that sends nothing is rejected at the deadline.
     assert_refused(balancer.rw, b"");
-    // From others nothing is interpreted: the header is the client's data, and is echoed as such.
+    // Headers from untrusted addresses are not parsed. They are treated as client data and echoed back.
     let mut stranger = connect_from("127.0.0.5", balancer.rw);
     let claim = told.encode();
     stranger.write_all(b"e").unwrap();
@@ -177,7 +177,7 @@ fn headers_are_required_from_trusted_addresses_and_forwarded_unread_from_others(
     assert_eq!(back, claim);
 }
 
-/// A HAProxy; it ends with this.
+/// An HAProxy process that is stopped on drop.
 struct Haproxy {
     process: Child,
     _directory: tempfile::TempDir,
@@ -185,7 +185,8 @@ struct Haproxy {
 }
 
 impl Haproxy {
-    /// One that routes to `to`; `bind` and `server` are more options of these lines.
+    /// Starts an HAProxy that forwards to `to`. `bind` and `server` are additional options for those configuration
+    /// lines.
     fn start(bind: &str, server: &str, to: SocketAddr) -> Option<Self> {
         let program = programs::find(&["haproxy"])?.remove(0);
         let directory = tempfile::tempdir().unwrap();
@@ -211,7 +212,7 @@ impl Drop for Haproxy {
     }
 }
 
-// HAProxy as the sender of headers.
+// HAProxy sends the PROXY headers.
 #[test]
 fn haproxy_in_front_sends_the_clients_address() {
     let node = MysqlNode::start("n1", "NONE", "");
@@ -222,13 +223,13 @@ fn haproxy_in_front_sends_the_clients_address() {
     let client = connect_from("127.0.0.5", haproxy.port);
     assert_eq!(greeting(&client).unwrap(), format!("n1 {}", address(&client)));
     drop(haproxy);
-    // With extensions and a checksum over all.
+    // Repeat with TLV extensions and a checksum over the whole header.
     let Some(haproxy) = Haproxy::start("", "send-proxy-v2 proxy-v2-options crc32c,unique-id", to) else { return };
     let client = connect_from("127.0.0.5", haproxy.port);
     assert_eq!(greeting(&client).unwrap(), format!("n1 {}", address(&client)));
 }
 
-// HAProxy as the reader of ours.
+// HAProxy receives the balancer's PROXY headers.
 #[test]
 fn haproxy_before_the_node_reads_our_header() {
     let node = MysqlNode::start("n1", "NONE", "");
@@ -240,14 +241,14 @@ fn haproxy_before_the_node_reads_our_header() {
     assert_eq!(greeting(&client).unwrap(), format!("n1 {}", address(&client)));
 }
 
-/// CPU time that the balancer has used, in hundredths of a second.
+/// Returns the CPU time that the balancer has used, in hundredths of a second.
 fn cpu_ticks(process: u32) -> u64 {
     let stat = fs::read_to_string(format!("/proc/{process}/stat")).unwrap();
     let fields: Vec<&str> = stat.rsplit(')').next().unwrap().split_whitespace().collect();
     fields[11].parse::<u64>().unwrap() + fields[12].parse::<u64>().unwrap()
 }
 
-/// An idle balancer only probes: under a tenth of a core, where a busy loop takes a whole one.
+/// An idle balancer only sends probes, which takes less than a tenth of a core. A busy loop would take a whole core.
 fn assert_rests(balancer: &Balancer) {
     let before = cpu_ticks(balancer.pid());
     thread::sleep(Duration::from_secs(3));
@@ -255,7 +256,7 @@ fn assert_rests(balancer: &Balancer) {
     assert!(used < 30, "{used} hundredths of a second in 3 s of rest");
 }
 
-/// Sends `bytes` of the random data in `block`, in random chunks; returns the hash.
+/// Sends `bytes` bytes of the random data in `block`, in chunks of random size, and returns their hash.
 fn send(mut stream: &TcpStream, block: &[u8], bytes: u64) -> Vec<u8> {
     let random = SystemRandom::new();
     let mut hash = Context::new(&SHA256);
@@ -275,7 +276,7 @@ fn send(mut stream: &TcpStream, block: &[u8], bytes: u64) -> Vec<u8> {
     hash.finish().as_ref().to_vec()
 }
 
-/// Reads to the end; returns the hash and how many bytes there were.
+/// Reads until EOF, and returns the hash and the number of bytes.
 fn receive(mut stream: &TcpStream) -> (Vec<u8>, u64) {
     let mut hash = Context::new(&SHA256);
     let mut bytes = vec![0; 1 << 20];
@@ -291,13 +292,13 @@ fn receive(mut stream: &TcpStream) -> (Vec<u8>, u64) {
     }
 }
 
-// Random data in random chunks, whose end falls at every class of offset.
+// Sends random data in random chunks. The sizes are chosen so that the data ends at every class of offset.
 #[test]
 fn a_random_gigabyte_is_echoed_unchanged_and_leaves_no_work_behind() {
     let node = MysqlNode::start("n1", "NONE", "");
     let balancer = balance("", &node.line());
     leads(&balancer, "n1");
-    // Its length shares no factor with any chunk's.
+    // The block's length has no common factor with any chunk length.
     let mut block = vec![0; (8 << 20) + 13];
     SystemRandom::new().fill(&mut block).unwrap();
     let sizes = [0, 1, 4_095, 16_384, 16_385, 65_536, 262_143, 1_048_577, 1 << 30];
@@ -315,20 +316,20 @@ fn a_random_gigabyte_is_echoed_unchanged_and_leaves_no_work_behind() {
     assert_rests(&balancer);
 }
 
-// The chosen replica refuses a connection, and later swallows one.
-// DB-6 takes three tests: the next node (here); MySQL's error in both languages; PostgreSQL's.
+// The chosen replica first refuses connections, and later silently drops them.
+// DB-6 takes three tests: the next node (here); MySQL's error in both languages; PostgreSQL's error.
 #[test]
 fn a_replica_that_refuses_or_drops_a_connection_only_delays_the_client() {
     let primary = MysqlNode::start("n1", "PRIMARY", "n2,n3");
     let second = MysqlNode::start("n2", "SECONDARY", "");
     let third = MysqlNode::start("n3", "SECONDARY", "");
-    // After the first probes no other one shows that a node refuses connections.
+    // Probe so rarely that no probe after the first round detects that a node refuses connections.
     let rare = MONITOR.replace("period_ms = 300", "period_ms = 60000");
     let balancer = balance_by(&rare, "", &[primary.line(), second.line(), third.line()].concat());
     leads(&balancer, "n1");
     let both = || until("both readers", || (balancer.readers() == ["n2", "n3"]).then_some(()));
     both();
-    // It still counts as healthy; new connections are refused.
+    // The replica still counts as healthy, but refuses new connections.
     second.close_door();
     let longest = |rounds: u32| {
         let mut longest = Duration::ZERO;
@@ -342,7 +343,7 @@ fn a_replica_that_refuses_or_drops_a_connection_only_delays_the_client() {
     };
     println!("refused: served within {:?}", longest(6));
     both();
-    // Nothing accepts connections, and the queue is full: the next attempt is dropped.
+    // Nothing accepts connections and the backlog is full, so the next attempt is dropped.
     let socket = Socket::new(Domain::IPV4, Type::STREAM, None).unwrap();
     socket.set_reuse_address(true).unwrap();
     socket.bind(&second.address.into()).unwrap();
@@ -355,7 +356,7 @@ fn a_replica_that_refuses_or_drops_a_connection_only_delays_the_client() {
     drop(waiting);
 }
 
-// A reload applies the list and every other key; an invalid file changes nothing.
+// A reload applies the node list and all other keys. An invalid file changes nothing.
 #[test]
 fn a_reload_applies_the_list_and_the_other_keys() {
     let node = MysqlNode::start("n1", "PRIMARY", "n2");
@@ -378,7 +379,8 @@ fn a_reload_applies_the_list_and_the_other_keys() {
     assert_eq!(quiet.kind(), ErrorKind::WouldBlock, "no connection is dropped");
 }
 
-/// Whether the socket at the other end of this connection has a keepalive timer, which the kernel lists as timer 2.
+/// Returns whether the socket at the other end of this connection has a keepalive timer, which the kernel lists as
+/// timer 2.
 fn peer_sends_keepalives(stream: &TcpStream) -> bool {
     let peer_port = format!(":{:04X}", stream.peer_addr().unwrap().port());
     let own_port = format!(":{:04X}", stream.local_addr().unwrap().port());
@@ -389,7 +391,7 @@ fn peer_sends_keepalives(stream: &TcpStream) -> bool {
     })
 }
 
-/// Closes the sending half of one socket, and expects that the other one learns of it and can still answer.
+/// Shuts down the write half of one socket, and asserts that the other socket sees EOF and can still respond.
 fn assert_half_close_passes(mut closing: &TcpStream, mut answering: &TcpStream) {
     closing.shutdown(Shutdown::Write).unwrap();
     assert_eq!(answering.read(&mut [0]).unwrap(), 0);
@@ -405,14 +407,14 @@ fn assert_half_close_passes(mut closing: &TcpStream, mut answering: &TcpStream) 
 // `without_descriptors_accepting_pauses_and_probes_continue`.
 #[test]
 fn both_legs_have_keepalives_and_a_half_close_passes_either_way() {
-    // The tests of these two limits run with shorter ones.
+    // The tests for these two timeouts use shorter values, so check the defaults here.
     let limits = SpliceTimeouts { silent: Duration::from_mins(30), unanswered: Duration::from_secs(30) };
     assert_eq!(SpliceTimeouts::default(), limits);
 
     let node = MysqlNode::start("n1", "NONE", "");
     let (taker, taken) = mpsc::channel();
     node.says.lock().unwrap().taker = Some(taker);
-    // A probe that a busy machine delays would close the write connections.
+    // Use a long timeout, because a probe that times out on a busy machine would close the write connections.
     let patient = MONITOR.replace("timeout_ms = 2000", "timeout_ms = 30000");
     let balancer = balance_by(&patient, "", &node.line());
     leads(&balancer, "n1");
@@ -432,7 +434,7 @@ fn both_legs_have_keepalives_and_a_half_close_passes_either_way() {
     assert_half_close_passes(&server, &client);
 }
 
-// 300 clients meet a limit of 128 file descriptors.
+// 300 clients connect to a balancer that is limited to 128 file descriptors.
 #[test]
 fn without_descriptors_accepting_pauses_and_probes_continue() {
     let Some(_) = programs::find(&["prlimit"]) else { return };
@@ -442,7 +444,7 @@ fn without_descriptors_accepting_pauses_and_probes_continue() {
     let balancer = Balancer::start_under(&["prlimit", "--nofile=128:128"], proxy, &node.line(), MONITOR, &routing);
     leads(&balancer, "n1");
     let clients: Vec<TcpStream> = (0..300).map(|_| connect_from("127.0.0.5", balancer.rw)).collect();
-    // Some are served; the others wait in the kernel.
+    // Some clients are served, and the others wait in the kernel's backlog.
     let served = until("some that are served", || {
         let open = balancer.node("n1")["rw"].as_u64()?;
         (open >= 20).then_some(open)

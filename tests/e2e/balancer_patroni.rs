@@ -1,5 +1,5 @@
-//! The database balancer before a PostgreSQL cluster that Patroni runs: a planned switchover, and a dead Patroni beside a
-//! primary that lives on. No write that was acknowledged may be missing afterwards.
+//! Tests the database balancer in front of a PostgreSQL cluster that is managed by Patroni. It covers a planned
+//! switchover, and a Patroni agent that dies while its primary keeps running. No acknowledged write may be lost.
 
 use std::{
     collections::BTreeSet,
@@ -16,7 +16,7 @@ use postroad_test_support::{
     servers::{APPLICATION_PASSWORD, MONITOR_PASSWORD, until},
 };
 
-/// An application that writes all the time, and notes each write that was acknowledged.
+/// An application that writes continuously and records every acknowledged write.
 #[derive(Default)]
 struct Writer {
     acknowledged: Mutex<Vec<(Instant, i32)>>,
@@ -27,7 +27,7 @@ impl Writer {
     async fn write(&self, port: u16) {
         let mut next = 0;
         while !self.ended.load(Ordering::Relaxed) {
-            // Either error is the application's everyday life: it connects again.
+            // Either error is routine for the application, which simply reconnects.
             let _ = self.write_until_lost(port, &mut next).await;
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
@@ -49,7 +49,7 @@ impl Writer {
         Ok(())
     }
 
-    /// The longest time between two acknowledged writes since `since`.
+    /// Returns the longest interval between two acknowledged writes after `since`.
     fn longest_gap(&self, since: Instant) -> Duration {
         let acknowledged = self.acknowledged.lock().unwrap();
         let times: Vec<Instant> = acknowledged.iter().map(|(at, _)| *at).filter(|at| *at >= since).collect();
@@ -61,7 +61,7 @@ impl Writer {
     }
 }
 
-// Patroni gives all members one `cluster_name`, and its leader lock decides who takes writes.
+// Patroni gives all members the same `cluster_name`, and its leader lock determines which one accepts writes.
 #[test]
 fn no_acknowledged_write_is_lost_when_patroni_dies_or_switches_over() {
     let Some(mut cluster) = Patroni::start() else { return };
@@ -92,7 +92,7 @@ fn no_acknowledged_write_is_lost_when_patroni_dies_or_switches_over() {
         assert!(gap < Duration::from_secs(10), "{gap:?}");
         until("db-1 as a replica", || (balancer.readers() == ["db-1"]).then_some(()));
 
-        // Patroni dies beside the primary, which goes on to accept writes beside the next one.
+        // Patroni dies on the primary, which keeps accepting writes even after the next primary is elected.
         let since = Instant::now();
         cluster.kill_agent(1);
         until("refused writes", || balancer.status()["no_primary"].as_str().map(str::to_owned));

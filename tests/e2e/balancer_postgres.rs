@@ -1,4 +1,4 @@
-//! The database balancer with real PostgreSQL 15: a primary and two streaming standbys, with psql as the client.
+//! Tests the database balancer with real PostgreSQL 15: a primary and two streaming standbys, with psql as the client.
 
 use std::{
     fs,
@@ -15,11 +15,11 @@ use postroad_test_support::{
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 
-/// Period, timeout and misses of these tests. On a busy machine, a healthy server may take two seconds to answer.
+/// The probe period, timeout and miss count. On a busy machine, a healthy server may take two seconds to respond.
 const PERIOD_MS: u64 = 300;
 const TIMEOUT_MS: u64 = 3_000;
 const MISSES: u64 = 3;
-/// The age limit of evidence, and what a loaded machine may add to it.
+/// The maximum age of probe results, and the extra time allowed on a loaded machine.
 const BOUND: Duration = Duration::from_millis(PERIOD_MS * MISSES + TIMEOUT_MS);
 const SLACK: Duration = Duration::from_secs(4);
 
@@ -39,7 +39,7 @@ fn balance(cluster: &PostgresCluster, which: &[usize], routing: &str) -> Balance
     Balancer::start("engine = \"postgres\"", &nodes(cluster, which), &monitor(), routing)
 }
 
-/// psql as the application, through a port of the balancer.
+/// Runs psql as the application user through a port of the balancer.
 fn psql(port: u16, more: &str, query: &str) -> Output {
     psql_command(port, more, query).output().unwrap()
 }
@@ -59,7 +59,7 @@ fn asked(port: u16, query: &str) -> String {
     String::from_utf8(output.stdout).unwrap().trim().to_owned()
 }
 
-/// The node that a new connection reaches, or what psql prints.
+/// Returns the node that a new connection reaches, or psql's error message.
 fn reached(port: u16) -> Result<String, String> {
     let output = psql(port, "", "SELECT current_setting('tests.node')");
     let text = |bytes: Vec<u8>| String::from_utf8(bytes).unwrap().trim().to_owned();
@@ -70,7 +70,7 @@ fn reached(port: u16) -> Result<String, String> {
 struct Session {
     runtime: tokio::runtime::Runtime,
     client: tokio_postgres::Client,
-    /// When the connection was closed. The test itself may look much later, after a slow command.
+    /// When the connection was closed. The test itself may only check much later, after a slow command.
     closed_at: Arc<OnceLock<Instant>>,
 }
 
@@ -86,7 +86,7 @@ impl Session {
         let closed_at = Arc::new(OnceLock::new());
         let noted = Arc::clone(&closed_at);
         runtime.spawn(async move {
-            // An error is a close too.
+            // An error also means that the connection is closed.
             let _ = connection.await;
             noted.set(Instant::now()).unwrap();
         });
@@ -105,18 +105,18 @@ impl Session {
         self.closed_at.get().is_none()
     }
 
-    /// How long it takes from `since` until the connection is closed.
+    /// Waits until the connection is closed, and returns how long after `since` that happened.
     #[track_caller]
     fn closed_after(&self, since: Instant) -> Duration {
         until("the close of a write session", || self.closed_at.get().copied()).saturating_duration_since(since)
     }
 }
 
-// A healthy cluster, and then an idle primary, a paused replay, a primary that is read-only or silent, and lost nodes.
-// DB-13, DB-22, DB-41
+// Starts with a healthy cluster, and then covers an idle primary, paused replay, a read-only primary, an unresponsive
+// primary, and lost nodes. DB-13, DB-22, DB-41
 // DB-12 takes two tests: PostgreSQL (here); MariaDB.
-// DB-23 takes two tests: a connection that stays (here); one that is closed.
-// DB-42 takes three tests: the start, closed writes and ordinary connections (here); a node that goes and returns;
+// DB-23 takes two tests: a connection that stays open (here); one that is closed.
+// DB-42 takes three tests: the start, closed writes and ordinary connections (here); a node that fails and returns;
 // roles and epochs.
 // DB-46 takes two tests: the status (here); loopback.
 #[test]
@@ -126,7 +126,7 @@ fn a_cluster_is_served_through_pauses_read_only_and_losses() {
     balancer.settle("db-1", &["db-2", "db-3"]);
     asked(balancer.rw, "CREATE TABLE orders (id int primary key, note text)");
     assert_eq!(reached(balancer.rw).as_deref(), Ok("db-1"));
-    // In turns, as nothing is open or active.
+    // Reads alternate between the replicas, because neither has open or active connections.
     let reads = [reached(balancer.ro).unwrap(), reached(balancer.ro).unwrap()];
     assert!(reads.contains(&"db-2".to_owned()) && reads.contains(&"db-3".to_owned()), "{reads:?}");
     statuses(&balancer);
@@ -173,9 +173,9 @@ fn http(port: u16, path: &str) -> String {
     text
 }
 
-// A session that runs a command counts, also one that does not use the balancer; the probe's own does not.
+// Every session that is running a command counts as active, even if it bypasses the balancer, except the probe's own.
 fn active_sessions_are_counted(cluster: &PostgresCluster, balancer: &Balancer) {
-    // It runs until it is cancelled, so that the slowest probe sees it.
+    // The command runs until it is cancelled, so that even the slowest probe sees it.
     let command = "DO $$ BEGIN PERFORM pg_sleep(150); EXCEPTION WHEN query_canceled THEN NULL; END $$";
     let sleeping = "FROM pg_stat_activity WHERE wait_event = 'PgSleep'";
     std::thread::scope(|scope| {
@@ -188,11 +188,11 @@ fn active_sessions_are_counted(cluster: &PostgresCluster, balancer: &Balancer) {
     until("its end", || (balancer.node("db-2")["active"] == 0).then_some(()));
 }
 
-// No replica falls behind a primary that is idle for 30 s, with a limit of 2 s.
+// With a lag limit of 2 s, no replica counts as lagging while the primary is idle for 30 s.
 //
-// PostgreSQL writes by itself up to 15 s after a change, and when it vacuums. A replica is then rightly behind until a
-// probe has seen it replay that, which a busy machine may delay beyond the limit. So the 30 s begin again after a write
-// or a silent probe, and never for a replica that is known to have everything.
+// PostgreSQL performs background writes up to 15 s after a change, and when it vacuums. A replica then correctly counts
+// as lagging until a probe has seen it replay the write, and a busy machine may delay that beyond the limit. The 30 s
+// therefore restart after a write or a probe without a response, but never if the replica is known to be up to date.
 fn idle_primary(balancer: &Balancer) {
     const ATTEMPTS: usize = 4;
     for _ in 0..ATTEMPTS {
@@ -204,7 +204,7 @@ fn idle_primary(balancer: &Balancer) {
     panic!("a replica lost its reads in each of {ATTEMPTS} attempts");
 }
 
-/// Watches the reads for so long, and returns the status of the first replica that gets none.
+/// Watches the replicas for `duration`, and returns the status of the first one that is excluded from reads.
 fn replica_without_reads(balancer: &Balancer, duration: Duration) -> Option<Value> {
     let began = Instant::now();
     while began.elapsed() < duration {
@@ -222,13 +222,13 @@ fn replica_without_reads(balancer: &Balancer, duration: Duration) -> Option<Valu
     None
 }
 
-// A standby whose replay is paused loses its reads, and gets them back when it has caught up.
+// A standby whose replay is paused is excluded from reads until it has caught up.
 fn replay_paused(cluster: &PostgresCluster, balancer: &Balancer) {
     cluster.ask(1, "SELECT pg_wal_replay_pause()");
     let rows = "INSERT INTO orders SELECT n, repeat('x', 1000) FROM generate_series(1, 12000) n";
     asked(balancer.rw, rows);
     until("db-2 leaving the reads", || (balancer.readers() == ["db-3"]).then_some(()));
-    // The probe that excluded it may have run while rows were still written.
+    // The probe that excluded it may have run while rows were still being written.
     until("the whole lag", || (balancer.node("db-2")["lag_bytes"].as_u64()? > 12 << 20).then_some(()));
     let lagging = balancer.node("db-2");
     assert!(lagging["no_reads"].as_str().unwrap().contains("behind"), "{lagging}");
@@ -243,7 +243,7 @@ fn replay_paused(cluster: &PostgresCluster, balancer: &Balancer) {
     assert!(balancer.node("db-2")["lag_ms"].as_u64().is_some());
 }
 
-// A primary that reports that it accepts no writes is none, at once.
+// A primary that reports that it is read-only immediately stops counting as the primary.
 fn read_only_primary(cluster: &PostgresCluster, balancer: &Balancer) {
     let keeping = balance(cluster, &[0], "close_rw_on_primary_change = false");
     keeping.settle("db-1", &[]);
@@ -254,7 +254,7 @@ fn read_only_primary(cluster: &PostgresCluster, balancer: &Balancer) {
     cluster.ask(0, "SELECT pg_reload_conf()");
     let closed = session.closed_after(since);
     assert!(closed < Duration::from_millis(PERIOD_MS + TIMEOUT_MS) + SLACK, "{closed:?}");
-    // psql prints the error of its own protocol.
+    // psql prints the error, which the balancer sends in the PostgreSQL protocol.
     let refused = reached(balancer.rw).unwrap_err();
     assert!(refused.contains("FATAL:  no node available for RW connections"), "{refused}");
     assert_eq!(reached(balancer.ro).map(|node| node != "db-1"), Ok(true), "reads go on");
@@ -269,7 +269,7 @@ fn read_only_primary(cluster: &PostgresCluster, balancer: &Balancer) {
     balancer.settle("db-1", &["db-2", "db-3"]);
 }
 
-// No answers. A stopped server still accepts TCP; its clients are closed within the bound, not at the first miss.
+// A paused server accepts TCP but never responds. Its clients are disconnected within the bound, not at the first miss.
 fn black_holed_primary(cluster: &PostgresCluster, balancer: &Balancer) {
     let session = Session::open(balancer.rw);
     assert_eq!(session.node().as_deref(), Some("db-1"));
@@ -284,7 +284,7 @@ fn black_holed_primary(cluster: &PostgresCluster, balancer: &Balancer) {
     assert!(log.contains("node db-1 excluded") && log.contains("write connections were closed"), "{log}");
 }
 
-// With two of three down, there is never a connection to one of them.
+// When two of the three nodes are down, no connection is routed to either of them.
 fn two_of_three_down(cluster: &mut PostgresCluster, balancer: &Balancer) {
     cluster.stop(0);
     cluster.stop(1);
@@ -298,8 +298,8 @@ fn two_of_three_down(cluster: &mut PostgresCluster, balancer: &Balancer) {
     assert!(ports[0]["refused"].as_u64().unwrap() >= 5 && ports[1]["refused"] == 0, "{ports}");
 }
 
-// DB-20: a failover, and then two standbys that are promoted to the same timeline.
-// DB-1 takes two tests: writes, and a read that stays (here); the choice for reads.
+// DB-20: a failover, followed by two standbys that are promoted to the same timeline.
+// DB-1 takes two tests: writes, and a read connection that stays open (here); the choice of node for reads.
 // DB-16, with `a_cluster_is_served_through_pauses_read_only_and_losses` and
 // `mariadb_sees_the_clients_address_and_a_failover_with_an_epoch_is_followed`.
 #[test]
@@ -308,7 +308,7 @@ fn failovers_are_followed_and_with_two_primaries_writes_are_refused() {
     let mut balancer = balance(&cluster, &[0, 1, 2], "");
     balancer.settle("db-1", &["db-2", "db-3"]);
 
-    // db-2 is elected while db-1, cut off, continues as the primary of the old timeline.
+    // db-2 is elected while db-1 is partitioned and continues as the primary of the old timeline.
     let (session, reader) = (Session::open(balancer.rw), Session::open(balancer.ro));
     assert_eq!(session.node().as_deref(), Some("db-1"));
     let since = Instant::now();
@@ -324,7 +324,7 @@ fn failovers_are_followed_and_with_two_primaries_writes_are_refused() {
     assert_eq!(status["epoch"], 2);
     assert_eq!(balancer.node("db-1")["no_reads"], "it reports that it is a primary and was not chosen");
 
-    // The other standby is promoted by hand too, to the same timeline.
+    // The other standby is also promoted manually, to the same timeline.
     let session = Session::open(balancer.rw);
     cluster.promote(2);
     session.closed_after(Instant::now());
@@ -343,24 +343,24 @@ fn failovers_are_followed_and_with_two_primaries_writes_are_refused() {
     cluster.stop(1);
     let closed = session.closed_after(since);
     assert!(closed < SLACK, "{closed:?}");
-    // The last epoch is remembered: db-1 must not take writes that db-2's clients cannot see.
+    // The balancer remembers the last epoch, because db-1 must not accept writes that db-2's clients cannot see.
     until("a refusal", || reached(balancer.rw).err());
     until("why", || {
         let why = balancer.status()["no_primary"].as_str().unwrap_or_default().to_owned();
         why.contains("db-1 has an older database epoch than 2").then_some(())
     });
-    // Also after a restart, when nobody can say that there was a newer one.
+    // This also holds after a restart, when no node can report that there was a newer epoch.
     balancer.restart();
     until("the same reason", || {
         let why = balancer.status()["no_primary"].as_str().unwrap_or_default().to_owned();
         why.contains("db-1 has an older database epoch than 2").then_some(())
     });
     assert!(reached(balancer.rw).is_err());
-    // The operator removes the lost nodes; no restart, and no open connection is dropped.
+    // The operator removes the lost nodes. This needs no restart and drops no open connection.
     balancer.relist(&nodes(&cluster, &[0]));
     until("db-1 serves", || (balancer.primary().as_deref() == Some("db-1")).then_some(()));
     let session = Session::open(balancer.rw);
-    // An address that leads to a server which is listed already.
+    // Add an address that points to a server that is already listed.
     balancer.relist(&format!("{}db-9 = \"{}\"\n", nodes(&cluster, &[0]), cluster.address(0)));
     let second = until("db-9 excluded", || {
         Some(balancer.node("db-9")).filter(|node| node["aside"].as_str().is_some_and(|why| why.contains("db-1")))
@@ -369,7 +369,7 @@ fn failovers_are_followed_and_with_two_primaries_writes_are_refused() {
     assert!(session.is_open() && session.node().as_deref() == Some("db-1"), "reloads drop no connection");
 }
 
-// What troubles the monitoring account alone closes no connection of an application.
+// Problems that only affect the monitoring account do not close any application connections.
 #[test]
 fn clients_stay_connected_while_the_monitoring_account_is_refused() {
     let Some(cluster) = PostgresCluster::start(1, false) else { return };
@@ -388,7 +388,7 @@ fn clients_stay_connected_while_the_monitoring_account_is_refused() {
     };
     let watched = || until("a new login", || balancer.node("db-1")["probe_error_code"].is_null().then_some(()));
 
-    // Its password changes on the servers first, and then here, without a restart.
+    // The account's password changes on the servers first, and then in the balancer's configuration, without a restart.
     cluster.ask(0, "ALTER ROLE monitor PASSWORD 'changed'");
     unwatched("AUTHENTICATION_REFUSED");
     assert_eq!(reached(balancer.rw).as_deref(), Ok("db-1"), "new clients are served");
@@ -396,7 +396,7 @@ fn clients_stay_connected_while_the_monitoring_account_is_refused() {
     balancer.edit(&format!("password = \"{MONITOR_PASSWORD}\""), "password = \"changed\"");
     watched();
 
-    // Others use up the server's connections. The monitor is kept out until they have all, or it would hold one of them.
+    // Other clients take all connection slots. The monitor is locked out meanwhile, or it would hold one of them.
     cluster.ask(0, "ALTER ROLE monitor NOLOGIN");
     cluster.ask(0, "SELECT count(pg_terminate_backend(pid)) FROM pg_stat_activity WHERE usename = 'monitor'");
     let crowd = format!("host=127.0.0.1 port={} user=application dbname=shop", cluster.port(0));
@@ -413,7 +413,7 @@ fn clients_stay_connected_while_the_monitoring_account_is_refused() {
     );
     let mut crowd: Vec<_> = std::iter::repeat_with(client).take(places.parse().unwrap()).collect();
     until("a full server", || {
-        // Whoever came while a place was taken for a moment was refused, and tries again.
+        // A client that was rejected while a slot was briefly occupied tries again.
         for gone in crowd.iter_mut().filter_map(|it| it.try_wait().unwrap().is_some().then_some(it)) {
             *gone = client();
         }
@@ -428,7 +428,7 @@ fn clients_stay_connected_while_the_monitoring_account_is_refused() {
     cluster.ask(0, "SELECT count(pg_terminate_backend(pid)) FROM pg_stat_activity WHERE usename = 'application'");
     watched();
 
-    // A server that hangs serves its old sessions, and nobody new. The first session has ended with the crowd.
+    // A hung server serves existing sessions but accepts no new ones. The first session ended with the other clients.
     until("the end of the crowd", || (cluster.ask(0, open) == "0").then_some(()));
     balancer.settle("db-1", &["db-2"]);
     let session = Session::open(balancer.rw);
@@ -441,7 +441,7 @@ fn clients_stay_connected_while_the_monitoring_account_is_refused() {
     balancer.settle("db-1", &["db-2"]);
 }
 
-// A balancer that stood still knows nothing new of its nodes, and asks before it closes anything.
+// A balancer that was paused has no fresh probe results, so it probes its nodes before it closes anything.
 #[test]
 fn a_balancer_that_was_paused_closes_nothing_at_a_healthy_primary() {
     let Some(cluster) = PostgresCluster::start(0, false) else { return };
@@ -457,8 +457,8 @@ fn a_balancer_that_was_paused_closes_nothing_at_a_healthy_primary() {
     assert!(session.is_open() && session.node().as_deref() == Some("db-1"), "{}", balancer.log());
 }
 
-// DB-20: the network to the primary is cut without any close; its clients are closed within the bound, and it
-// serves again when the network works again.
+// DB-20: the network to the primary is cut without closing any connection. Its clients are disconnected within the
+// bound, and it serves again once the network is restored.
 #[test]
 fn a_primary_that_is_cut_off_is_excluded_within_the_bound() {
     let Some(cluster) = PostgresCluster::start_apart() else { return };
@@ -476,7 +476,7 @@ fn a_primary_that_is_cut_off_is_excluded_within_the_bound() {
     assert_eq!(reached(balancer.rw).as_deref(), Ok("db-1"));
 }
 
-// DB-40: TLS from client to server is untouched, SCRAM binds to its channel, and probes check authorities.
+// DB-40: TLS passes through unchanged from client to server, SCRAM channel binding works, and probes verify the CA.
 // DB-13 takes four tests: TLS and authentication (here); TCP; the source; the handshake.
 #[test]
 fn tls_passes_from_end_to_end_and_scram_binds_to_it() {
@@ -498,20 +498,20 @@ fn tls_passes_from_end_to_end_and_scram_binds_to_it() {
     without_password.settle("db-1", &[]);
     assert!(without_password.log().contains("started"), "the log is beside the configuration");
 
-    // A certificate of another authority is refused, with the node's own error; a wrong password too.
+    // A certificate from another CA and a wrong password are both rejected, and the node reports the specific error.
     let strange = cluster.path("server.crt");
     let wrong_ca = format!("{}tls_ca = \"{}\"\n", monitor(), strange.display());
     let wrong_password = monitor().replace(MONITOR_PASSWORD, "guessing");
     for (monitor, code) in [(wrong_ca, "TLS_FAILURE"), (wrong_password, "AUTHENTICATION_REFUSED")] {
         let other = Balancer::start("engine = \"postgres\"", &nodes(&cluster, &[0]), &monitor, "");
-        // On a busy machine the first probe may run out of time instead.
+        // On a busy machine, the first probe may time out instead.
         other.reported("db-1", "probe_error_code", code);
         assert!(other.primary().is_none());
     }
 }
 
-// DB-13, DB-21, DB-42: one node unreachable from the start, no primary while there is a replica, an
-// invalid source address, and a primary that changes places with its standby.
+// DB-13, DB-21, DB-42: covers a node that is unreachable from the start, a replica without a primary, an invalid source
+// address, and a primary that swaps roles with its standby.
 #[test]
 fn a_balancer_starts_before_its_nodes() {
     let Some(mut cluster) = PostgresCluster::start(1, false) else { return };
@@ -528,7 +528,7 @@ fn a_balancer_starts_before_its_nodes() {
     cluster.demote(0, 1);
     session.closed_after(since);
     until("two standbys", || (balancer.readers() == ["db-1", "db-2"]).then_some(()));
-    // Nobody is promoted before this answer has come, so a balancer that held the client would fail here.
+    // No node is promoted until this response has arrived, so a balancer that held the connection open would fail here.
     assert!(reached(balancer.rw).unwrap_err().contains("no node available for RW connections"));
     cluster.promote(1);
     balancer.settle("db-2", &["db-1"]);
@@ -550,7 +550,7 @@ fn a_balancer_starts_before_its_nodes() {
 #[test]
 fn common_set_ups_work_and_missing_rights_are_named() {
     let Some(cluster) = PostgresCluster::start(2, true) else { return };
-    // db-3 streams from db-2, by a name of its own.
+    // db-3 streams from db-2 under its own application name.
     let source = format!("host=127.0.0.1 port={} user=admin application_name=far", cluster.port(1));
     cluster.ask(2, &format!("ALTER SYSTEM SET primary_conninfo = '{source}'"));
     cluster.ask(2, "SELECT pg_reload_conf()");
@@ -589,7 +589,7 @@ fn certificates_of_the_manual_are_accepted(cluster: &PostgresCluster) {
         }
         trusting(other).reported("db-1", "probe_error", "none of the configured authorities");
     }
-    // A server that has TLS, and takes the monitoring account only without.
+    // A server that supports TLS but only accepts the monitoring account without it.
     let rules = cluster.data(0).join("pg_hba.conf");
     let before = fs::read_to_string(&rules).unwrap();
     fs::write(&rules, format!("hostssl all monitor all reject\n{before}")).unwrap();

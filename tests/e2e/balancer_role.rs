@@ -1,10 +1,11 @@
-//! The files of the database balancers that a node runs. `tests/capabilities/databases.rs` runs such a balancer.
+//! The configuration files of the database balancers that a node runs. `tests/capabilities/databases.rs` tests such a
+//! balancer while it runs.
 
 use std::fs;
 
 use postroad_test_support::{balancer::RolePorts, hosts::Hosts};
 
-// The files of a node's balancers are checked with its own configuration.
+// `config check` also checks the files of the node's balancers.
 #[test]
 fn the_files_of_a_nodes_balancers_are_checked_with_its_configuration() {
     let hosts = Hosts::new(1);

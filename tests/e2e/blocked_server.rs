@@ -1,5 +1,5 @@
-//! Servers that real nodes probe, each host in a network namespace: a firewall blocks a server from one zone, the
-//! verdict names the zone, and a real HAProxy and a real `dig` follow it.
+//! Health checks by real nodes, with each host in its own network namespace. A firewall blocks a server from one zone,
+//! the verdict reports that zone, and a real HAProxy and a real `dig` follow the verdict.
 
 use std::{
     fs,
@@ -14,11 +14,11 @@ use postroad_test_support::{
 };
 use serde_json::Value;
 
-/// The hosts of the cluster: three in each zone. The last two are the servers.
+/// The cluster has three hosts in each zone. The last two hosts are the servers.
 const HOSTS: usize = 8;
 const SERVERS: [usize; 2] = [6, 7];
 
-/// A process of a test, which ends with it.
+/// A child process that is killed on drop.
 struct Process(Child);
 
 impl Drop for Process {
@@ -41,7 +41,7 @@ fn eventually(what: &str, limit: Duration, mut is: impl FnMut() -> bool) -> Dura
     began.elapsed()
 }
 
-/// A web server that answers with its name.
+/// Starts a web server that responds with its name.
 fn web_server(hosts: &Hosts, host: usize) -> Process {
     let config = hosts.path(&format!("server-{host}.cfg"));
     let address = format!("{}:80", Networks::address(host));
@@ -54,7 +54,8 @@ fn web_server(hosts: &Hosts, host: usize) -> Process {
     start(hosts.networks().command(host, "haproxy").arg("-db").arg("-f").arg(&config))
 }
 
-/// The first host balances over the servers of the route `web`, by a file that the program keeps up to date.
+/// Starts HAProxy on the first host to balance across the servers of the route `web`. Postroad keeps its configuration
+/// file up to date.
 fn balancer(hosts: &Hosts) -> [Process; 2] {
     let path = |name: &str| hosts.path(name).display().to_string();
     let (base, config, pid) = (path("base.cfg"), path("web.cfg"), path("haproxy.pid"));
@@ -65,7 +66,7 @@ fn balancer(hosts: &Hosts) -> [Process; 2] {
     let mut watch = hosts.command(0, &["health", "route", "watch", "web"]);
     let watching = start(watch.args(["--template", "  server {name} {address}", "--exec", &reload]));
     eventually("the balancer has its configuration", PATIENCE, || {
-        // HAProxy would miss a change that comes while it starts.
+        // HAProxy would miss a change that arrives while it is starting.
         fs::read_to_string(&config)
             .is_ok_and(|text| SERVERS.iter().all(|host| text.contains(&format!("server-{host}"))))
     });
@@ -73,7 +74,7 @@ fn balancer(hosts: &Hosts) -> [Process; 2] {
     [watching, balancing]
 }
 
-/// What clients of the balancer get in some requests.
+/// Sends a few requests to the balancer and returns the distinct responses.
 fn answers(networks: Networks) -> Vec<String> {
     let get = || {
         let output = networks.command(0, "curl").args(["-s", "-m", "5", "http://127.0.0.1:8080/"]).output().unwrap();

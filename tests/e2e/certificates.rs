@@ -1,4 +1,4 @@
-//! The certificates of two ingress nodes: from files, and by ACME from Pebble.
+//! TLS certificates on two ingress nodes, both from files and from Pebble through ACME.
 
 use std::fs;
 
@@ -16,7 +16,7 @@ fn a_site_gets_its_certificate_from_a_file_or_by_acme() {
                  --from par-1=https://*.wild.test";
     hosts.say(0, &format!("{} {names}", site.add_line())).done();
 
-    // Nothing calls out until an operator agrees.
+    // No external request is made until an operator agrees.
     let page = hosts.until(1, "certificate list", |page| {
         all_show(named(page, "shop.test"), "missing") && all_show(named(page, "a.files.test"), "file")
     });
@@ -50,7 +50,7 @@ fn a_site_gets_its_certificate_from_a_file_or_by_acme() {
         assert!(refusal.contains(reason), "{refusal}");
     }
 
-    // The names of a link get certificates too, also one that only redirects.
+    // A link's host names also get certificates, including a name that only redirects.
     let names = "--from fra-1=https://wiki.test --from fra-1=https://www.wiki.test#redirect=https://wiki.test";
     hosts.say(0, &format!("{} {names}", site.link_line())).done();
     for (name, status) in [("wiki.test", "200"), ("www.wiki.test", "308")] {
@@ -64,7 +64,7 @@ fn a_site_gets_its_certificate_from_a_file_or_by_acme() {
         has("https://wiki.test", "ok", "acme") && has("https://*.wild.test", "failing", "missing")
     });
 
-    // A node reloads and starts without the control plane, and starts in spite of a broken file.
+    // A node can reload and start without the control plane, and starts despite a broken certificate file.
     let chain = site.chain(1, "shop.test").unwrap();
     site.hosts.signal(0, Signal::KILL);
     site.hosts.say(1, "node reload").done();

@@ -1,4 +1,5 @@
-//! The commands as an operator uses them: real processes on loopback, from nothing to a cluster that loses a node.
+//! Runs the commands as an operator would, with real processes on loopback, from an empty host to a cluster that loses
+//! a node.
 
 use std::{
     fs,
@@ -16,7 +17,7 @@ use postroad_test_support::{
 use rustix::process::Signal;
 use serde_json::Value;
 
-/// A target that echoes its input.
+/// Starts an echo server and returns its port.
 fn echo() -> u16 {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let port = listener.local_addr().unwrap().port();
@@ -35,7 +36,7 @@ fn echo() -> u16 {
     port
 }
 
-/// Waits until monitoring gets this exit status, which follows reports that may be some seconds old.
+/// Waits until `status` exits with this code. The code depends on reports that may be a few seconds old.
 #[track_caller]
 fn until_status_exits(hosts: &Hosts, host: usize, exit: i32) {
     eventually(&format!("status exits with {exit} on host {host}"), || hosts.say(host, "status").exit == exit);
@@ -64,13 +65,13 @@ fn from_nothing_to_bytes_through_a_link() {
     let second = line("authority-2", "passphrase");
     hosts.init_cluster();
     hosts.say(0, &again).failed(3, "AUTHORITY_EXISTS");
-    // A second process is refused while the first one runs, whatever its command.
+    // While the first process is running, a second one is rejected regardless of its command.
     let in_use = hosts.say(0, "node");
     assert_eq!(in_use.exit, 3, "{in_use:?}");
     hosts.say(0, &second).failed(3, "DATA_IN_USE");
     assert!(!hosts.path("authority-2").exists(), "a cluster that was not created leaves no authority behind");
 
-    // Tokens: a typo, another cluster's fingerprint, used, expired, revoked.
+    // Invalid joins: a mistyped token, another cluster's fingerprint, and used, expired and revoked tokens.
     let token = hosts.token("node");
     let good = Hosts::join(&token, "web-1");
     hosts.say(1, &good.replace("prt1-", "prt1-a")).failed(2, "TOKEN_MALFORMED");
@@ -95,19 +96,19 @@ fn from_nothing_to_bytes_through_a_link() {
     hosts.start(1);
     hosts.start(2);
 
-    // Only a control node can say that the cluster has no link.
+    // Only a control node can tell that the cluster has no links.
     for (host, wanted) in [(0, "there is no link yet"), (1, "this node knows of no link")] {
         let listed = hosts.command(host, &["link", "list"]).output().unwrap();
         assert!(listed.stdout.starts_with(wanted.as_bytes()), "{listed:?}");
     }
 
-    // A link, and bytes through it.
+    // Add a link and send data through it.
     let target = echo();
     let listen = ports::free_address();
     let unknown = hosts.say(0, &format!("link add db --from web-2={listen} --to db-1=127.0.0.1:{target}"));
     assert!(unknown.failed(3, "NODE_UNKNOWN").contains("did you mean web-1"));
     hosts.say(0, &format!("link add db --from web-1={listen} --to db-1=127.0.0.1:{target}")).done();
-    // Over how many relays it is spread, within bounds, as the link shows on any of its nodes.
+    // The link's spread is limited to a range, and is visible on each of the link's nodes.
     assert_eq!(hosts.say(0, "link show db").done()["spread"], 2);
     let beyond = hosts.say(0, "link set db --spread 9").failed(3, "SETTING_OUT_OF_BOUNDS");
     assert!(beyond.contains("must be from 1 to 8"), "{beyond}");
@@ -134,29 +135,29 @@ fn from_nothing_to_bytes_through_a_link() {
     writer.join().unwrap();
     assert!(received == sent, "{} of {} bytes came back, or others", received.len(), sent.len());
 
-    // The output of status, and settings within their bounds.
-    // What the link carries, and the death of its only relay: flows wait for it, and nothing is lost.
+    // Measure the link and simulate the failure of its only relay. Flows wait for the relay, and nothing is lost.
+    // Then check the status output and the bounds of settings.
     let measured = hosts.say(1, "link test db --seconds 1 --kill-relay --yes").done();
     assert!(measured["latency"]["exchanges"].is_u64() && measured["throughput"]["bytes"].is_u64(), "{measured}");
     let death = &measured["relay-loss"];
     assert_eq!((death["relay"].as_str(), death["to"].as_str()), (Some("ams-1"), None), "{death}");
     assert_eq!(death["messages"].as_u64(), death["round_trips_us"].as_array().map(|all| all.len() as u64));
     assert!(death["stall_us"].as_u64() > Some(2_000_000), "{death}");
-    // A busy machine may carry little in any one second.
+    // On a busy machine, throughput may be low in any given second.
     hosts.until(1, "link test db --seconds 1", |measured| {
         measured["latency"]["exchanges"].as_u64() > Some(10) && measured["throughput"]["bytes"].as_u64() > Some(1 << 20)
     });
     hosts.say(1, "link test db --kill-relay").failed(3, "NOT_CONFIRMED");
     hosts.say(0, "link test db").failed(3, "LINK_NOT_CONSUMED");
 
-    // The control node learns from the ends' next reports that the link is back.
+    // The control node learns that the link is back from the next reports of both ends.
     let is_back = |status: &Value| status["link_count"] == 1 && status["severity"] == "at-risk";
     let status = hosts.until(0, "status", is_back);
     assert_eq!(status["relays"]["ready"], 1);
     assert_eq!(status["can_lose"]["controls"], 0);
     let problems: Vec<&str> =
         status["problems"].as_array().unwrap().iter().filter_map(|problem| problem["code"].as_str()).collect();
-    // With one relay on the one control node, status says so.
+    // The status reports that there is only one relay and one control node.
     assert!(problems.contains(&"RELAYS_ONE") && problems.contains(&"CONTROL_FEW_VOTERS"), "{problems:?}");
     hosts.say(0, "setting set policy_lease_hours 169").failed(3, "SETTING_OUT_OF_BOUNDS");
     let near = hosts.say(0, "setting set policy_lease_hour 48").failed(3, "SETTING_UNKNOWN");
@@ -165,7 +166,8 @@ fn from_nothing_to_bytes_through_a_link() {
     assert_eq!(hosts.say(0, "setting show policy_lease_hours").done()["value"], 48);
     hosts.say(1, "setting list").failed(3, "NOT_CONTROL");
 
-    // The printed command ends with the reason if it is refused, or makes a host a relay and then runs its node.
+    // The printed command either exits with the reason for a rejection, or joins the host as a relay and then runs its
+    // node.
     let add = format!("relay add fra-1 --advertise {}", hosts.address(3));
     let revoked = hosts.say(0, &add).done();
     let line = revoked["command"].as_str().unwrap().replace(" postroad ", " ");
@@ -179,14 +181,15 @@ fn from_nothing_to_bytes_through_a_link() {
     let mut command = hosts.command(3, &arguments);
     command.env("POSTROAD_JOIN_TOKEN", secret.strip_prefix("POSTROAD_JOIN_TOKEN=").unwrap());
     hosts.nodes[3] = Some(command.stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap());
-    // Their domains differ.
+    // The two relays are in different failure domains.
     hosts.until(0, "status", |status| status["relays"]["ready"] == 2 && status["can_lose"]["relays"] == 1);
 
     drains(&mut hosts, listen);
     short_flows(&hosts, listen);
     retarget(&hosts, listen);
 
-    // Leaving: not with links, then for good; SIGTERM stops cleanly and leaves no socket behind.
+    // A node cannot leave while it has links, and leaving is permanent. SIGTERM stops a node cleanly and removes its
+    // socket.
     hosts.say(1, "leave --yes").failed(3, "NODE_HAS_LINKS");
     hosts.say(0, "node remove web-1").failed(3, "NOT_CONFIRMED");
     hosts.say(0, "link remove db").done();
@@ -198,7 +201,7 @@ fn from_nothing_to_bytes_through_a_link() {
     hosts.say(0, "status").failed(4, "NOT_REACHABLE");
 }
 
-/// A drain moves all circuits and ends; after resume all is as before. Refusals name what is missing.
+/// A drain moves all circuits and completes, and resuming restores the previous state. Errors report what is missing.
 fn drains(hosts: &mut Hosts, listen: SocketAddr) {
     hosts.say(0, "relay drain web-1").failed(3, "ROLE_MISSING");
     hosts.say(0, "relay drain fra-2").failed(3, "NODE_UNKNOWN");
@@ -231,7 +234,7 @@ fn drains(hosts: &mut Hosts, listen: SocketAddr) {
     });
     let drained = hosts.say(0, &format!("relay drain {carrier}")).done();
     assert_eq!((drained["over"].as_bool(), drained["flows_left"].as_u64()), (Some(true), Some(0)), "{drained:#}");
-    // There may have been an empty circuit of the two nodes too.
+    // The two nodes may also have had a circuit without flows.
     let moved = drained["moved"].as_array().cloned().unwrap_or_default();
     assert_eq!(moved.iter().filter_map(|circuit| circuit["flows"].as_u64()).sum::<u64>(), 1, "{drained:#}");
     echoes(b"after");
@@ -252,7 +255,8 @@ fn drains(hosts: &mut Hosts, listen: SocketAddr) {
     hosts.say(0, "relay resume fra-1").done();
 }
 
-/// Thousands of short flows leave no flow and no memory behind, within 10 %. The first ones fill the buffers.
+/// Thousands of short flows leak neither flows nor memory, with a tolerance of 10 %. The first flows warm up the
+/// buffers.
 fn short_flows(hosts: &Hosts, listen: SocketAddr) {
     const ROUNDS: u32 = 3;
     let flows = |count: usize| {
@@ -281,7 +285,8 @@ fn short_flows(hosts: &Hosts, listen: SocketAddr) {
     };
     flows(2_000);
     let mut before = [0, 1, 2, 3].map(pages);
-    // Buffers grow when a burst is that large for the first time, perhaps late; a real leak shows in every round.
+    // Buffers grow the first time that a burst reaches a new size, which may happen late. A real leak shows up in every
+    // round.
     for _ in 0..ROUNDS {
         flows(4_000);
         let after = [0, 1, 2, 3].map(pages);
@@ -294,8 +299,8 @@ fn short_flows(hosts: &Hosts, listen: SocketAddr) {
     panic!("memory grew by more than 10 % in each of {ROUNDS} rounds");
 }
 
-/// A link gets another target: connections to the old one end, new ones get the new one and are held
-/// while it is registered, never refused.
+/// Retargets a link. Connections to the old target are closed. New connections reach the new target, and are held
+/// instead of refused while it is being registered.
 fn retarget(hosts: &Hosts, listen: SocketAddr) {
     let before = hosts.say(0, "link show db").done();
     let address = before["to"]["address"].as_str().unwrap().to_owned();
@@ -333,13 +338,13 @@ fn three_control_nodes_lose_one_and_take_it_back() {
         let data = hosts.promote(host, name).done();
         assert_eq!((data["certified"].as_bool(), data["voted"].as_bool()), (Some(true), Some(true)));
     }
-    // One that was never promoted has no log, and leaves like any other node.
+    // A control node that was never promoted has no log, and leaves like any other node.
     hosts.join_control(3, "ams-4");
     hosts.say(3, "node list").failed(3, "NOT_CERTIFIED");
     hosts.say(3, "leave --yes").done();
     assert!(!hosts.say(0, "node list").text.contains("ams-4"));
     fs::write(hosts.path("passphrase"), "something else").unwrap();
-    // Once it is done, the authority is not opened, so the passphrase does not matter.
+    // A repeated promotion does not open the authority, so the passphrase does not matter.
     assert_eq!(hosts.promote(1, "ams-2").done()["certified"], false);
     let voters = |control: &Value| {
         let members = control["members"].as_array().cloned().unwrap_or_default();
@@ -349,7 +354,7 @@ fn three_control_nodes_lose_one_and_take_it_back() {
     hosts.until(2, "status", |status| status["can_lose"]["controls"] == 1);
     until_status_exits(&hosts, 2, 0);
 
-    // The leader dies; the others elect a new one, and status shows it.
+    // Kill the leader. The other nodes elect a new one, and the status shows it.
     hosts.signal(0, Signal::KILL);
     let led = |status: &Value| status["control"]["leader"].as_u64().is_some_and(|leader| leader > 1);
     hosts.until(1, "status", led);
@@ -358,10 +363,10 @@ fn three_control_nodes_lose_one_and_take_it_back() {
         let silent = status["problems"].as_array().unwrap().iter().find(|problem| problem["code"] == "CONTROL_SILENT");
         led(status) && status["can_lose"]["controls"] == 0 && silent.is_some_and(|it| it["subject"] == "control ams-1")
     });
-    // Removing one more would cost the majority.
+    // Removing another voter would lose quorum.
     hosts.say(1, "control demote ams-3").failed(3, "QUORUM_WOULD_BE_LOST");
 
-    // It restarts and catches up with the log.
+    // The old leader restarts and catches up with the log.
     hosts.start(0);
     hosts.until(0, "setting show flow_wait_seconds", |setting| setting["value"] == 90);
     let is_whole = |control: &Value| voters(control) == 3 && control["leader"].is_u64();
@@ -373,12 +378,12 @@ fn three_control_nodes_lose_one_and_take_it_back() {
     hosts.until(1, "node list", |list| list["nodes"].as_array().unwrap().iter().all(|node| node["name"] != "ams-3"));
 }
 
-/// What monitoring and an operator see when a node dies, from any node; and what becomes of a removed one.
+/// Checks what monitoring and an operator see on any node when a node dies, and what happens to a removed node.
 #[test]
 fn a_dead_node_is_a_problem_from_any_node_and_a_removed_one_ends() {
     let mut hosts = Hosts::new(4);
     hosts.init_cluster();
-    // A token for a name, and a typo in a seed's.
+    // Use a token that is tied to a name, and a seed address with a typo.
     let token = hosts.say(0, "token create --role node --name web-1").done();
     assert!(token["command"].as_str().unwrap().ends_with("--name web-1"), "{token}");
     let typo = Hosts::join(&token, "web-1").replace(&hosts.address(0), "no-such-host.invalid:9443");
@@ -404,7 +409,7 @@ fn a_dead_node_is_a_problem_from_any_node_and_a_removed_one_ends() {
         let problems = status["problems"].as_array().cloned().unwrap_or_default();
         problems.iter().any(|problem| problem["code"] == code && problem["subject"] == subject)
     };
-    // The last one neither uses the link nor is a control node.
+    // The last host neither uses the link nor is a control node.
     for host in [0, 1, 3] {
         hosts.until(host, "status", |status| {
             says(status, "NODE_SILENT", "node db-1") && says(status, "LINK_DOWN", "link db")
@@ -417,14 +422,15 @@ fn a_dead_node_is_a_problem_from_any_node_and_a_removed_one_ends() {
     hosts.say(0, "node remove db-1 --yes").done();
     hosts.until(3, "status", |status| !says(status, "NODE_SILENT", "node db-1"));
     until_status_exits(&hosts, 3, 0);
-    // Removed while it runs, and while it was away: it says so and ends, with the status that systemd does not restart.
+    // One node is removed while it is running, and the other while it is down. Each reports the removal and exits with
+    // the status for which systemd does not restart it.
     hosts.say(0, "node remove db-2 --yes").done();
     assert_eq!(hosts.nodes[3].as_mut().unwrap().wait().unwrap().code(), Some(3));
     assert!(hosts.log(3).contains("db-2 was removed from harbour"), "{}", hosts.log(3));
     let away = hosts.say(2, "node");
     assert_eq!(away.exit, 3, "{away:?}");
     assert!(away.text.contains("db-1 was removed from harbour"), "{away:?}");
-    // The way back is the one that it names.
+    // The node can rejoin by following the instructions in that message.
     fs::remove_dir_all(hosts.path("data-2")).unwrap();
     hosts.say(2, &Hosts::join(&hosts.token("node"), "db-1")).done();
 }
@@ -438,7 +444,7 @@ fn a_changed_address_and_domain_reach_the_cluster_when_the_node_restarts() {
     hosts.start(1);
     hosts.until(0, "status", |status| status["relays"]["ready"] == 2);
     assert_eq!(hosts.signal(1, Signal::TERM), Some(0));
-    // It listens elsewhere from now on, in another rack.
+    // The relay moves to a new address and a different zone.
     let moved = hosts.address(2);
     hosts.configure(1, &format!("[relay]\nadvertised = \"{moved}\"\n[domain]\nzone = \"eu\"\n"));
     hosts.ports.swap(1, 2);
@@ -452,7 +458,7 @@ fn a_changed_address_and_domain_reach_the_cluster_when_the_node_restarts() {
         hosts.log(1).contains("the cluster has taken this node's changed configuration")
     });
 
-    // What the cluster refuses is said, in the log and in status.
+    // If the cluster rejects the change, both the log and the status report it.
     assert_eq!(hosts.signal(1, Signal::TERM), Some(0));
     hosts.configure(1, &format!("[relay]\nadvertised = \"{}\"\n", hosts.address(0)));
     hosts.start(1);
@@ -465,7 +471,7 @@ fn a_changed_address_and_domain_reach_the_cluster_when_the_node_restarts() {
     hosts.until(1, "status", |status| !refused(status) && status["relays"]["ready"] == 2);
 }
 
-// The seed answers, but the control node advertises a port on which nobody listens.
+// The seed responds, but the control node advertises a port on which nothing listens.
 // RP-6, with `from_nothing_to_bytes_through_a_link`.
 #[test]
 fn a_relay_that_joins_and_never_connects_ends_with_the_reason() {

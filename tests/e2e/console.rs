@@ -1,5 +1,5 @@
-//! The console of a running cluster, for readers: in a real browser, light and dark, wide and narrow; in a terminal;
-//! and for scripts. Its actions are in `console_acting.rs` and `console_operating.rs`.
+//! Read-only use of a running cluster's console: in a real browser (light and dark, wide and narrow), in a terminal,
+//! and from scripts. Actions are tested in `console_acting.rs` and `console_operating.rs`.
 
 mod terminal;
 mod traces;
@@ -17,7 +17,7 @@ use postroad_test_support::{
 use rustix::process::{Signal, kill_process};
 use serde_json::Value;
 
-/// Every page, as people open it; also that of a trace.
+/// The URL of every page, including the page of a trace.
 const PAGES: [(&str, &str); 15] = [
     ("overview", "/"),
     ("workload", "/workloads/shop-api"),
@@ -36,7 +36,7 @@ const PAGES: [(&str, &str); 15] = [
     ("nothing", "/actor/node/nobody"),
 ];
 
-/// Pages while one relay drains and another is silent.
+/// The pages to check while one relay is draining and another is unresponsive.
 const HURT: [(&str, &str); 6] = [
     ("hurt-overview", "/"),
     ("hurt-topology", "/topology"),
@@ -46,7 +46,7 @@ const HURT: [(&str, &str); 6] = [
     ("hurt-actors", "/actors?node=par"),
 ];
 
-/// The buttons that only sideways scrolling of their table would show.
+/// A script that lists the buttons that are only visible after scrolling their table horizontally.
 const BUTTONS_OFF_SCREEN: &str = "return [...document.querySelectorAll('a[href^=\"/do/\"]')]\
     .filter(button => button.checkVisibility() && button.getBoundingClientRect().right > innerWidth)\
     .map(button => button.getAttribute('href')).join()";
@@ -85,7 +85,7 @@ fn the_console_shows_a_running_cluster_to_browsers_terminals_and_scripts() {
     }
 }
 
-/// Pages, API and commands return the same JSON; metrics are in Prometheus' format.
+/// Pages, the API and commands return the same JSON, and metrics are in the Prometheus format.
 fn scripts(fleet: &DemoFleet, console: &str) {
     for path in [
         "/",
@@ -103,13 +103,13 @@ fn scripts(fleet: &DemoFleet, console: &str) {
     let paths = |value: &Value| {
         value["data"]["rows"].as_array().unwrap().iter().map(|row| row["path"].clone()).collect::<Vec<_>>()
     };
-    // The actors of circuits come and go between two looks.
+    // Circuit actors may start or stop between the two requests.
     eventually("the command and the page list the same actors", || {
         let top = fleet.run("control-1", &["top", "--on", "web", "--sort", "path"]);
         let page = json(console, "/actors?node=web&sort=path&limit=20&window=20");
         !paths(&page).is_empty() && paths(&top) == paths(&page)
     });
-    // Every part of a state is shown.
+    // Every part of each actor's state is shown.
     for node in ["control-1", "fra", "web", "db"] {
         let actors = json(console, &format!("/actors?node={node}&limit=1000"));
         for path in paths(&actors) {
@@ -124,7 +124,7 @@ fn scripts(fleet: &DemoFleet, console: &str) {
             assert!(page["data"]["messages"].as_array().unwrap().iter().all(|it| it["kind"].is_string()));
         }
     }
-    // A plain node shows the fleet too, through a control node.
+    // A plain node also shows the whole cluster, by querying a control node.
     let overview = fleet.run("web", &["diagnose"]);
     assert_eq!(overview["data"]["overview"]["cards"].as_array().unwrap().len(), 8, "{overview}");
     let actor = fleet.run("web", &["actor", "node/relay", "--on", "fra"]);
@@ -134,7 +134,8 @@ fn scripts(fleet: &DemoFleet, console: &str) {
     let chooses = circuits.iter().find(|circuit| circuit["chooses"] == true).unwrap();
     let carries = chooses["choices"].as_array().unwrap().iter().find(|choice| choice["carries"] == true).unwrap();
     assert_eq!(carries["on_loss"]["outcome"], "moves", "{why}");
-    // For a relay the page has the link's circuits there, or says where they are; a circuit may move meanwhile.
+    // For a given relay, the page shows the link's circuits on that relay or reports where they are instead. A circuit
+    // may move in the meantime.
     let relays = why["data"]["relays"].as_array().unwrap().iter().map(|relay| relay.as_str().unwrap());
     let (mut here, mut elsewhere) = (0, 0);
     for relay in relays {
@@ -147,7 +148,7 @@ fn scripts(fleet: &DemoFleet, console: &str) {
     assert!(here > 0 && elsewhere > 0, "{here} relays carry it and {elsewhere} do not: {why}");
     assert_eq!(fleet.run("db", &["explain", "files", "nobody"])["error"]["code"], "RELAY_UNKNOWN");
     assert_eq!(fleet.run("db", &["explain", "nobody"])["error"]["code"], "NAME_UNKNOWN");
-    // What relays carry and forward now: the flows of the demonstration never pause.
+    // The relays always have flows and traffic, because the demo's flows never pause.
     eventually("relays have flows and load", || {
         let page = json(console, "/")["data"].take();
         let relays = page["relays"]["list"].as_array().unwrap();
@@ -155,7 +156,7 @@ fn scripts(fleet: &DemoFleet, console: &str) {
         flows >= 8 && page["cards"].as_array().unwrap().iter().any(|card| card["heard"]["forwards"].as_u64() > Some(0))
     });
     assert_eq!(fleet.run("db", &["top", "--on", "nobody"])["error"]["code"], "NODE_UNKNOWN");
-    // The demonstration has just killed a relay, and the problems that this caused end within seconds.
+    // The demo has just killed a relay, and the resulting problems clear within seconds.
     eventually("the node is healthy", || {
         request(console, "GET", "/metrics", "").2.contains("postroad_severity{severity=\"ok\"} 1\n")
     });
@@ -165,7 +166,7 @@ fn scripts(fleet: &DemoFleet, console: &str) {
     assert!(text.lines().any(|line| line == "# TYPE postroad_flow_stall_seconds histogram"), "{text}");
 }
 
-/// A problem that only one node can see is an alert on the pages of others.
+/// A problem that only one node can detect appears as an alert on the pages of other nodes.
 fn alerts_of_others(fleet: &DemoFleet, console: &str) {
     let taken = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let from = format!("web={}", taken.local_addr().unwrap());
@@ -189,7 +190,7 @@ fn alerts_of_others(fleet: &DemoFleet, console: &str) {
     eventually("the alert is over", || alert(&json(console, "/")).is_none());
 }
 
-/// Requests that are not addressed to this host, or would change something, are refused.
+/// Requests that are addressed to another host, or that would change something, are rejected.
 fn strangers(console: &str) {
     let (status, _, body) = request(console, "GET", "/", "Host: evil.example\r\n");
     assert_eq!((status, body.contains("HOST_FOREIGN")), (403, true));
@@ -201,7 +202,8 @@ fn strangers(console: &str) {
     assert!(head.contains("content-security-policy: default-src 'none'"), "{head}");
 }
 
-/// Every page, light and dark, wide and narrow: readable, within its width, without errors in the browser.
+/// Checks that every page is readable, fits its width and causes no browser errors, in light and dark mode and in wide
+/// and narrow windows.
 fn check_pages(browser: &mut Browser, console: &str, pages: &[(&str, &str)]) {
     for (name, path) in pages {
         for dark in [false, true] {
@@ -232,7 +234,7 @@ fn check_pages(browser: &mut Browser, console: &str, pages: &[(&str, &str)]) {
     assert_eq!(complaints, [""; 0]);
 }
 
-/// Keys reach every page, and filters stay in the address.
+/// Every page can be reached with the keyboard, and filters are kept in the URL.
 fn keys(browser: &mut Browser, console: &str) {
     browser.mode(Mode { dark: false, width: 1_400, height: 900 });
     browser.open(&format!("{console}/"));
@@ -262,7 +264,7 @@ fn keys(browser: &mut Browser, console: &str) {
     assert!(browser.number("return window.here || 0") > 0.0, "the page was never reloaded");
 }
 
-/// Pages work without scripts, by links and forms.
+/// Pages work without JavaScript, using links and forms.
 fn without_scripts(browser: &mut Browser, console: &str) {
     browser.scripts(false);
     for path in
@@ -279,7 +281,8 @@ fn without_scripts(browser: &mut Browser, console: &str) {
     browser.scripts(true);
 }
 
-/// A node that does not answer is grey with its age, its last pages are shown, and no page waits for it.
+/// An unresponsive node is greyed out and shown with the age of its data. Its last pages are still available, and no
+/// page waits for it.
 fn silence(browser: &mut Browser, fleet: &DemoFleet, console: &str, trace: &str) {
     let supervisor = fleet.pid_of("par");
     let worker = postroad::demo::child::worker_of(supervisor.as_raw_nonzero().get().cast_unsigned()).unwrap();
@@ -304,7 +307,7 @@ fn silence(browser: &mut Browser, fleet: &DemoFleet, console: &str, trace: &str)
     let took = began.elapsed();
     assert_eq!(status, 200);
     assert!(body.contains("par does not answer; this is its page from"), "{body}");
-    // The node's timeout of a second, and the delays of a busy machine.
+    // Allow for the node's one-second timeout and for delays on a busy machine.
     assert!(took < Duration::from_secs(8), "{took:?}");
     // The pages of a cluster with problems are as readable as those of a healthy one.
     let drained = fleet.run("control-2", &["relay", "drain", "fra"]);
@@ -318,7 +321,7 @@ fn silence(browser: &mut Browser, fleet: &DemoFleet, console: &str, trace: &str)
     browser.mode(Mode { dark: false, width: 1_400, height: 900 });
     browser.open(&format!("{console}/"));
     browser.run("window.here = 1");
-    // Its steps of a request are a gap in the timeline, which is shown all the same.
+    // The node's steps are missing from the request's timeline, but the timeline is still shown.
     let page = json(console, &format!("/trace/{trace}"));
     let silent = page["data"]["silent"].as_array().unwrap();
     assert!(silent.iter().any(|silent| silent["node"] == "par"), "{page}");
@@ -333,8 +336,8 @@ fn silence(browser: &mut Browser, fleet: &DemoFleet, console: &str, trace: &str)
             .text("return [...document.querySelectorAll('tr.silent')].map(it => it.innerText).join()")
             .contains("par")
     });
-    // The demo restarts it after two seconds, in which a busy machine's browser may not have updated the page once: so
-    // the demo itself is paused until the death was seen.
+    // The demo restarts the node after two seconds, and on a busy machine the browser may not refresh the page in that
+    // time. The demo is therefore paused until the page shows the failure.
     let killed = fleet.pid_of("ams");
     kill_process(fleet.pid(), Signal::STOP).unwrap();
     kill_process(killed, Signal::KILL).unwrap();

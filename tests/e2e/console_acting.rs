@@ -1,4 +1,4 @@
-//! Actions of the console: for whom, on which nodes, and what the audits record.
+//! Console actions: who may perform them, on which nodes, and what the audit logs record.
 
 mod rebalance;
 mod single;
@@ -28,17 +28,17 @@ fn a_running_cluster_accepts_actions_only_with_tokens_and_forms() {
     the_printed_address_operates(&fleet);
 }
 
-/// The user of the demonstration starts its workload, and reads its log.
+/// The demo's user starts the demo workload and reads its log.
 fn the_printed_address_operates(fleet: &DemoFleet) {
     let user = Caller::at(&fleet.operator_url);
     assert_eq!(user.name(), "demo");
     user.submit("/do/workload/start?of=shop-api", "").done();
     let mut log = user.post("/logs/shop-api", "");
-    // It fails if the log ends, or falls silent, before that line.
+    // This fails if the log ends or stalls before that line.
     while !log.event("line").as_str().unwrap().contains("listening on port") {}
 }
 
-/// Which actions are allowed to whom, and that the cluster's audit has them.
+/// Checks who may perform which actions, and that the cluster's audit log records them.
 fn acting(fleet: &DemoFleet, console: &str) {
     let (acts, reads) = (fleet.token("control-1", "ann", "act"), fleet.token("control-1", "bob", "read"));
     let form = |action: &str, token: &str| format!("do={action}&reason=because+of+a+test&token={token}");
@@ -60,7 +60,7 @@ fn acting(fleet: &DemoFleet, console: &str) {
     eventually("the relay is ready again", || relay("fra") == "ready");
     let (status, answer) = act(console, &form("drain&what=nobody", &acts));
     assert_eq!((status, answer.contains("NODE_UNKNOWN")), (404, true), "{answer}");
-    // An actor of another node, which does not run on the one that serves the page.
+    // Restart an actor on a node other than the one that serves the page.
     let restarts = |node: &str| {
         json(console, &format!("/actor/node/control?node={node}"))["data"]["actor"]["restarts"].as_u64().unwrap()
     };
@@ -84,10 +84,10 @@ fn acting(fleet: &DemoFleet, console: &str) {
     eventually("another leads", || leader().is_some_and(|leader| Some(leader) != led));
     eventually("the fleet can be changed again", || act(console, &form("rebalance", &acts)).0 == 303);
     rebalance::rebalanced(fleet);
-    // Every action was written to the cluster's audit before: any control node shows it.
+    // Every action was first written to the cluster's audit log, which any control node can show.
     let mut audit = Value::Null;
     eventually("control-3 has applied the last of them", || {
-        // The drains since then may fill more than the default 30 lines.
+        // The drains since then may take up more than the default of 30 lines.
         audit = fleet.run("control-3", &["audit", "--limit", "200"]);
         audit.to_string().contains("step down")
     });
@@ -99,7 +99,7 @@ fn acting(fleet: &DemoFleet, console: &str) {
     }
     assert!(lines.contains(&"relay fra is taken out of service"), "{lines:#?}");
     assert!(!lines.iter().any(|line| line.contains("bob")), "what was refused for the token is no action: {lines:#?}");
-    // A plain node's console restarts only its own actors, with the same audit entry.
+    // A plain node's console can only restart its own actors, and writes the same audit entry.
     let own = fleet.console_of("web");
     let carl = fleet.token("web", "carl", "act");
     let (status, answer) = act(&own, &form("restart&what=node/self", &carl));
@@ -113,7 +113,7 @@ fn acting(fleet: &DemoFleet, console: &str) {
     });
 }
 
-/// The forms of acting as a person fills them in: typed text is no command of the page.
+/// Fills in the action forms as a user would. Typed text must not trigger the page's keyboard shortcuts.
 fn forms(browser: &mut Browser, fleet: &DemoFleet, console: &str) {
     let token = fleet.token("control-1", "eve", "act");
     browser.open(&format!("{console}/act"));
@@ -146,7 +146,7 @@ fn refused_elsewhere(fleet: &DemoFleet, console: &str) {
     assert!(text.contains("act = \"on\"\n"), "{text}");
     std::fs::write(&config, text.replace("act = \"on\"\n", "")).unwrap();
     let (old, own) = (fleet.pid_of("web"), fleet.console_of("web"));
-    // The demonstration restarts it, with its new configuration.
+    // The demo restarts the node with its new configuration.
     kill_process(old, Signal::KILL).unwrap();
     let (acts, reads) = (fleet.token("control-1", "dan", "act"), fleet.token("web", "dan", "act"));
     let form =
@@ -170,7 +170,7 @@ fn refused_elsewhere(fleet: &DemoFleet, console: &str) {
     assert_eq!((status, answer.contains("CONSOLE_READ_ONLY")), (403, true), "{answer}");
     let restarts = json(console, "/actor/node/links?node=web")["data"]["actor"]["restarts"].as_u64();
     assert_eq!(restarts, Some(0), "nothing was done");
-    // The refusal is in this node's audit, with its code.
+    // This node's audit log records the rejection and its error code.
     let audit = std::fs::read_to_string(fleet.directory.join("control-1/console.audit")).unwrap();
     let line: Value = serde_json::from_str(audit.lines().last().unwrap()).unwrap();
     assert_eq!(

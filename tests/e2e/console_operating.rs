@@ -1,4 +1,4 @@
-//! The operations of the console: who may run them and what the audit records, and an operator's work in a browser.
+//! Console operations: who may run them, what the audit log records, and an operator's workflow in a browser.
 
 use std::{
     fs,
@@ -25,10 +25,10 @@ use serde_json::{Value, json};
 /// What the workload writes to its log.
 const MARKUP: &str = "<script>window.ran = 1</script><img id=made src=x>";
 
-/// A wrong token is answered after a second, and a console lets only 16 wait.
+/// The response to a wrong token is delayed by one second, and a console only lets 16 such requests wait.
 const CALLERS_AT_ONCE: usize = 14;
 
-/// The control node ams-1, whose console has no setting but its port, and the workload `api` on it.
+/// Starts the control node ams-1 with the workload `api`. Its console has no settings other than its port.
 fn cluster(host_count: usize, flags: &str) -> Processes {
     let mut hosts = Hosts::new(host_count);
     for host in 0..host_count {
@@ -98,14 +98,14 @@ fn only_an_operator_runs_operations_and_the_audit_names_who() {
         assert!(lines.contains(&line), "{line} is not in {lines}");
     }
 
-    // While the node is down, anybody can serve a page from its port, and so read a browser's key.
+    // While the node is down, anyone can serve a page on its port and use it to read a browser's key.
     hosts.signal(0, Signal::TERM);
     hosts.start(0);
     eventually("the console listens", || TcpStream::connect(ann.console.trim_start_matches("http://")).is_ok());
     assert_eq!([ann.name(), bob.name()], [Value::Null, json!("bob")]);
 }
 
-/// The address of an operation's form, for something that the cluster has.
+/// Returns the URL of an operation's form for an item that exists in the cluster.
 fn form_address(path: &str) -> String {
     let of = match path.split('/').nth(2).unwrap() {
         "workload" => "api",
@@ -116,7 +116,7 @@ fn form_address(path: &str) -> String {
     format!("{path}?of={of}")
 }
 
-/// Each request has its form's own stamp, so that only the right is missing.
+/// Each request carries its form's valid stamp, so only the permission is missing.
 fn others_are_refused(hosts: &Hosts, operator: &Caller) {
     let before = workload(hosts)["changed"].clone();
     let reader = operator.with_key("");
@@ -280,7 +280,7 @@ fn a_reader_enters_a_token(hosts: &Hosts, reader: &mut Operator, console: &str) 
 
     reader.keys_at(INPUT, &token(hosts, "bob", "operate"));
     reader.press("run");
-    // Until then, the form shows the refusal of the first token.
+    // Until this succeeds, the form still shows the rejection of the first token.
     reader.sees("dialog[open] .outcome", "Done.");
     reader.sees("header .operator", "bob");
     assert_eq!(workload(hosts)["status"]["state"], "stopped");

@@ -1,5 +1,6 @@
-//! The life of a container, a deployment and a Compose project on real engines: adoption, the death of their host, a
-//! bad update, and the return to their owner. The three kinds share one bed, and go through each step side by side.
+//! Tests the lifecycle of a container, a deployment and a Compose project on real engines: adoption, failure of their
+//! host, a bad update, and being given back. The three kinds share one test environment and go through each step in
+//! parallel.
 
 use postroad_test_support::{
     containers::{BACKUP, ContainerSite, FRONT, Kind, PRIMARY, SITES, side_by_side},
@@ -27,7 +28,7 @@ fn av10_each_kind_is_adopted_fails_over_is_rolled_back_and_is_given_back() {
         site.until(&bed, "runs on the backup", |it| it["state"] == "running" && it["copies"][0]["node"] == "par-1");
         site.serves(&bed, "one");
         assert!(site.epoch(&bed).is_some(), "{site:?} has no fencing token");
-        // A give-back that could not end does not begin.
+        // A give-back that could not complete is not started.
         site.until(&bed, "misses the original's node", |it| it["original"]["obstacle"] == "it is unreachable");
         site.say(&bed, "disable", "--on fra-1 --yes").failed(3, "AVAILABILITY_NODE_UNFIT");
         assert_eq!(site.say(&bed, "show", "").done()["status"]["original"]["state"], "adopted");
@@ -55,7 +56,7 @@ fn is_adopted_as_it_runs(bed: &EngineBed, site: ContainerSite) {
     }
     assert_eq!(site.original(bed)["HostConfig"], before["HostConfig"], "a refused adoption has changed it");
 
-    // The longer lease outlasts the stalls of a busy machine, and the deployment's failover takes as long.
+    // The longer lease survives stalls on a busy machine, and the deployment's failover takes just as long.
     let adopted = site.say(bed, "adopt", &format!("{} --failover normal --yes", site.placement())).done();
     assert_eq!(adopted["status"]["original"]["state"], "adopted", "{adopted}");
     assert_eq!(adopted["spec"]["policy"]["available_mode"], site.kind == Kind::Deployment);

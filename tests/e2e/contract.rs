@@ -1,5 +1,6 @@
-//! What scripts may rely on, as the program writes it down in `tests/contract/`. A line there must stay true in every
-//! release, and every name that the program has needs a line. `docs/design/extending.md` says how lines are added.
+//! Checks the interface that scripts may rely on, as recorded from the binary in `tests/contract/`. Every line there
+//! must remain true in every release, and every name that the binary exposes needs a line. `docs/design/extending.md`
+//! explains how to add lines.
 
 mod answers;
 mod cluster;
@@ -17,7 +18,7 @@ use serde_json::{Value, json};
 
 use self::lines::Lines;
 
-/// Another release whose names are to be written down.
+/// Returns the binary of another release whose names are to be recorded.
 fn other_program() -> Option<Program> {
     env::var_os("POSTROAD_CONTRACT_PROGRAM").map(|path| Program::at(path.into()))
 }

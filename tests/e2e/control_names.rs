@@ -1,4 +1,4 @@
-//! Nodes whose names look like the ids of others.
+//! Tests nodes whose names look like the IDs of other nodes.
 
 use postroad_test_support::hosts::Hosts;
 use serde_json::Value;
@@ -11,7 +11,7 @@ fn names(list: &Value) -> Vec<&str> {
 fn the_named_node_is_removed_and_never_the_one_with_that_id() {
     let mut hosts = Hosts::new(5);
     hosts.init_cluster();
-    // Their ids are n2 to n5, so each has the name of its predecessor's id, and ams-1 has the id n1.
+    // Their IDs are n2 to n5 and ams-1 has the ID n1, so each node is named after the previous node's ID.
     for (host, name) in [(1, "n1"), (2, "n2"), (3, "n3"), (4, "n4")] {
         hosts.join_control(host, name);
         hosts.promote(host, name).done();
@@ -30,7 +30,7 @@ fn the_named_node_is_removed_and_never_the_one_with_that_id() {
     hosts.say(4, "node remove n3 --yes").done();
     hosts.say(0, "node remove n4 --yes").done();
 
-    // No member looks like an id any more, and a script repeats its command.
+    // No node's name looks like an ID any more, and a script repeats its command.
     hosts.say(0, "node remove n1 --yes").failed(3, "NODE_UNKNOWN");
     hosts.until(0, "node list", |list| names(list) == ["ams-1"]);
 }

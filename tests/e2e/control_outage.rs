@@ -1,4 +1,4 @@
-//! What goes on while all control nodes are dead, and what people are told about it.
+//! Tests what keeps working while all control nodes are down, and what users are told about the outage.
 
 use std::{
     net::TcpListener,
@@ -13,7 +13,7 @@ use postroad_test_support::{
 };
 use rustix::process::Signal;
 
-/// Repeats a command until it prints this text, and returns all that it has printed.
+/// Repeats a command until it prints `wanted`, and returns its full output.
 #[track_caller]
 fn until_printed(hosts: &Hosts, host: usize, line: &str, wanted: &str) -> String {
     let words: Vec<&str> = line.split(' ').collect();
@@ -30,7 +30,7 @@ fn until_printed(hosts: &Hosts, host: usize, line: &str, wanted: &str) -> String
     }
 }
 
-/// Three control nodes and two plain nodes, as `setup` makes them.
+/// Starts three control nodes and two plain nodes, as `setup` would.
 fn five_hosts() -> Hosts {
     let mut hosts = cluster_on(Hosts::new(5), SERVER);
     for (host, name) in NAMES.iter().enumerate().skip(1) {
@@ -77,7 +77,7 @@ fn av50_a_strict_replica_outlives_three_control_nodes() {
     for host in 0..3 {
         hosts.signal(host, Signal::KILL);
     }
-    // A lease that is not renewed ends after 8 s.
+    // A lease that is not renewed expires after 8 s.
     sleep(Duration::from_secs(10));
     assert_eq!(ask(port), Some(epoch));
     assert!(check.contains("without the hosts of all control nodes it keeps running"), "{check}");

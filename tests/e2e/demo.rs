@@ -1,4 +1,4 @@
-//! The demonstration leaves nothing behind, however it ends. `tests/alone.rs` runs all its steps.
+//! The demo leaves nothing behind, regardless of how it exits. `tests/alone.rs` runs all of its steps.
 
 use std::{
     fs,
@@ -12,7 +12,7 @@ use std::{
 use postroad_test_support::demo::{assert_all_gone, demo, processes};
 use rustix::process::{Pid, Signal, kill_process};
 
-/// If the system allows them, huge pages of the allocator would delay packets while the kernel clears them.
+/// If the system allowed the allocator to use huge pages, packets would be delayed while the kernel zeroes those pages.
 fn assert_no_huge_pages(temporary: &Path) {
     let processes = processes(temporary);
     assert!(!processes.is_empty(), "no process names its directory");
@@ -24,7 +24,7 @@ fn assert_no_huge_pages(temporary: &Path) {
     }
 }
 
-/// Starts it and waits until its first node is the leader.
+/// Starts the demo and waits until its first node is the leader.
 fn begun(temporary: &Path) -> Child {
     let mut child = demo(temporary, &[]).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
     let told = BufReader::new(child.stdout.take().unwrap()).lines().map_while(Result::ok);

@@ -1,4 +1,4 @@
-//! The demonstration of live media: for scripts, and in a real browser.
+//! Tests the live media demo, both from scripts and in a real browser.
 
 use std::{
     io::{Read as _, Write as _},
@@ -24,7 +24,7 @@ fn demo(temporary: &Path) -> Command {
     command
 }
 
-/// Waits until a condition holds on the page, in which `$` finds an element by its id.
+/// Waits until a JavaScript condition holds on the page. In the condition, `$` finds an element by its ID.
 #[track_caller]
 fn wait_until(browser: &mut Browser, condition: &str) {
     let script =
@@ -57,7 +57,7 @@ fn once_it_measures_the_silence_and_leaves_nothing() {
     assert_eq!(temporary.path().read_dir().unwrap().count(), 0);
 }
 
-// Over WebTransport, and the page has no code that would connect or subscribe again.
+// The page uses WebTransport and has no code to reconnect or resubscribe.
 #[test]
 fn the_picture_moves_in_a_browser_before_and_after_its_relay_is_killed() {
     let Some(_) = programs::find(&["chromedriver"]) else { return };
@@ -65,7 +65,7 @@ fn the_picture_moves_in_a_browser_before_and_after_its_relay_is_killed() {
     let mut running = Process::start("the demo", &mut demo(temporary.path()), &temporary.path().join("log")).unwrap();
     let page = running.says(WITHIN, |said| Some(said.split_once("http://")?.1.split_once('/')?.0.to_owned())).unwrap();
 
-    // Another site may kill nothing, not even one whose name leads to this host.
+    // Another site cannot kill a relay, even if its name resolves to this host.
     for host in [page.as_str(), "example.org"] {
         let (mut stream, mut answer) = (TcpStream::connect(&page).unwrap(), String::new());
         write!(stream, "POST /kill HTTP/1.0\r\nHost: {host}\r\nOrigin: http://example.org\r\n\r\n").unwrap();

@@ -1,4 +1,5 @@
-//! What a connection with a deploy key may ask. The release tests deploy with one, through sshd to Docker.
+//! Tests which requests a connection with a deploy key may make. The release tests use such a key to deploy through
+//! sshd to Docker.
 
 mod install;
 
@@ -48,7 +49,7 @@ fn a_deploy_key_reaches_no_other_route_and_no_other_workload() {
         }
     }
     open.sort();
-    // Those with a body have refused the empty one.
+    // The listed routes that take a body count as open because they rejected the empty body instead of the key.
     let expected = "GET console/rollouts/shop, GET console/rollouts/shop/output, GET console/workloads/shop, \
         GET console/workloads/shop/last-output, GET console/workloads/shop/output, GET engines, GET hosts, POST jobs, \
         POST jobs/{id}, POST workloads/shop, \

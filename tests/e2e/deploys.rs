@@ -1,4 +1,5 @@
-//! Rollouts as an operator and a deploy script see them. `tests/release_alone/deploys.rs` has every kind of bad version.
+//! Tests rollouts from the perspective of an operator and of a deploy script. `tests/release_alone/deploys.rs` covers
+//! every kind of bad version.
 
 use std::{fs, os::unix::process::ExitStatusExt as _, process::Stdio};
 
@@ -22,7 +23,7 @@ fn a_version_that_turns_unhealthy_is_rolled_back_although_the_leader_dies() {
     deploy.check();
 }
 
-/// The version `bad` fails with markup in its output. Every version ends with the test's directory.
+/// The version `bad` fails and prints markup. Every version exits when the test's directory is removed.
 const PROGRAM: &str = "#!/bin/sh
 [ \"$VERSION\" = bad ] && { echo '<i>no database</i>'; exit 7; }
 trap 'echo $VERSION >>DIR/reloaded' HUP
@@ -30,7 +31,7 @@ trap 'echo $VERSION >>DIR/reloaded' HUP
 while [ -e $0 ]; do sleep 0.1; done
 ";
 
-/// One node, whose workload `api` has the proven revision 1. Returns the address of its console too.
+/// Starts one node whose workload `api` has the proven revision 1. Also returns the address of its console.
 fn proven() -> (Hosts, String) {
     let (mut hosts, console) = (cluster(PROGRAM), format!("127.0.0.1:{}", free_port()));
     hosts.configure(0, &format!("[workload]\nrun = \"on\"\n[console]\nserve = \"on\"\nlisten = \"{console}\"\n"));
@@ -70,7 +71,7 @@ fn a_failed_rollout_says_what_went_wrong_until_the_operator_accepts_it() {
     }
     assert_eq!(ended(hosts.say(0, "workload wait api"), 1, "failed")["rollout"]["error"]["node"], "ams-1");
 
-    // The status is open to every member, so it has the failure and not the output.
+    // Every node can read the status, so it includes the failure but not the output.
     let status = hosts.say(0, "status").text;
     assert!(status.contains("WORKLOAD_ROLLOUT_FAILED") && !status.contains("no database"), "{status}");
     let page = |path| request(&console, "GET", path, "").2;
@@ -119,7 +120,7 @@ fn a_timeout_an_interruption_a_later_change_and_a_stop_are_told_apart() {
     let (hosts, _) = proven();
     let is_on_trial = |revision: u32| hosts.until(0, "workload show api", |it| it["status"]["revision"] == revision);
     let detached = ended(hosts.say(0, "workload set api --env VERSION=2 --prove-after 600 --detach"), 0, "detached");
-    // The same command again must not pass for a success.
+    // Repeating the same command must not be mistaken for a success.
     let again = ended(hosts.say(0, "workload set api --env VERSION=2 --timeout 1"), 5, "timed-out");
     assert_eq!((&again["rollout"]["id"], &again["rollout"]["state"]), (&detached["rollout"]["id"], &"proving".into()));
 

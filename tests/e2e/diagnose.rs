@@ -1,4 +1,4 @@
-//! What `diagnose --bundle` saves before a restart, on a control node and on the host of a relay that is down.
+//! Tests what `diagnose --bundle` saves before a restart, on a control node and on the host of a relay that is down.
 
 use std::{fs, os::unix::fs::PermissionsExt as _};
 
@@ -12,7 +12,7 @@ const WEB: usize = 2;
 
 const SECRET: &str = "never-in-a-bundle";
 
-/// Writes a bundle with the test's own `journalctl`, and returns the exit status and the file.
+/// Writes a bundle using a fake `journalctl`, and returns the exit status and the file's content.
 fn bundle(hosts: &Hosts, host: usize) -> (Option<i32>, Value) {
     let path = hosts.path("bundle.json");
     let mut command = hosts.command(host, &["diagnose", "--bundle", path.to_str().unwrap()]);
@@ -23,7 +23,7 @@ fn bundle(hosts: &Hosts, host: usize) -> (Option<i32>, Value) {
     (output.status.code(), serde_json::from_str(&text).unwrap())
 }
 
-// The logs and what is known of the identity are saved before any restart.
+// The logs and the known details of the node's identity are saved before any restart.
 #[test]
 fn a_bundle_has_the_logs_of_the_affected_nodes_and_is_written_where_the_node_is_down() {
     let mut hosts = Hosts::new(3);

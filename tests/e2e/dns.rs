@@ -1,4 +1,5 @@
-//! Routes over DNS: the zone's answers as a table, and the server by `dig`.
+//! Tests serving routes over DNS. The zone's responses are checked against a table, and the server is queried with
+//! `dig`.
 
 use std::{
     net::{IpAddr, SocketAddr},
@@ -80,7 +81,7 @@ fn names_have_the_records_of_routes_and_servers() {
         ("_none._tcp.fleet.example.", SRV, NXDomain, &[]),
         ("shop._tcp.fleet.example.", SRV, NXDomain, &[]),
         ("a.shop.fleet.example.", A, NXDomain, &[]),
-        // Its server's name has not been resolved yet, and nobody may remember that it has no address.
+        // The name of this route's server has not been resolved yet, and resolvers must not cache a negative response.
         ("soon.fleet.example.", A, ServFail, &[]),
         ("example.", SOA, Refused, &[]),
         ("shop.fleet.example.org.", A, Refused, &[]),
@@ -176,7 +177,7 @@ fn what_is_no_question_for_the_zone_is_declined() {
         edns.set_version(1);
         request.set_edns(edns);
     });
-    // The two have one number.
+    // Both codes have the same numeric value.
     assert!(matches!(newer, ResponseCode::BADVERS | ResponseCode::BADSIG), "{newer:?}");
 
     let bytes = good.to_vec().unwrap();
@@ -210,7 +211,7 @@ fn answers_fit_the_client_or_send_it_to_tcp() {
     }
 }
 
-/// What `dig` prints of the server's answer.
+/// Queries the server with `dig` and returns its output.
 fn dig(server: SocketAddr, arguments: &[&str]) -> Vec<String> {
     let mut dig = Command::new("dig");
     dig.args(["+short", "+tries=2", "+time=5", &format!("@{}", server.ip()), "-p", &server.port().to_string()]);
@@ -219,7 +220,7 @@ fn dig(server: SocketAddr, arguments: &[&str]) -> Vec<String> {
     String::from_utf8(output.stdout).unwrap().lines().map(str::to_owned).collect()
 }
 
-// A server that leaves its routes is not given out any more.
+// A server that is removed from its routes no longer appears in responses.
 #[tokio::test(flavor = "multi_thread")]
 async fn clients_follow_the_routes() {
     if programs::find(&["dig"]).is_none() {
@@ -264,7 +265,7 @@ async fn clients_follow_the_routes() {
 async fn one_network_leaves_room_for_others() {
     let dns = DnsServer::start(ports::free_address(), "fleet.example", Vec::new).await.unwrap();
     let question = request("fleet.example.", RecordType::NS).to_vec().unwrap();
-    // How many of so many answers to one client are complete.
+    // Sends `count` queries from one client, and counts the responses that are not truncated.
     let complete = async |from: &str, count: usize| {
         let socket = UdpSocket::bind((from, 0)).await.unwrap();
         let (mut bytes, mut complete) = ([0; 512], 0);
@@ -316,7 +317,7 @@ fn a_node_answers_for_its_zone() {
     }
     hosts.configure(0, &served_by("ns1.example., ns2.example"));
     hosts.init_cluster();
-    // A node answers `status` before it opens its other ports.
+    // A node responds to `status` before it opens its other ports.
     eventually("the node listens for DNS", || std::net::TcpStream::connect(unused).is_ok());
     assert_eq!(dig(unused, &["fleet.example", "NS"]), ["ns1.example.", "ns2.example."]);
     assert!(dig(unused, &["+tcp", "fleet.example", "SOA"])[0].starts_with("ns1.example. "));

@@ -1,4 +1,5 @@
-//! Commands in replicas, and the output of replicas: from a control node, on another node.
+//! Tests running commands in replicas and reading the output of replicas, from a control node for a replica on another
+//! node.
 
 use std::{
     fs,
@@ -18,7 +19,7 @@ use serde_json::{Value, json};
 
 const NAMES: [&str; 2] = ["ams-1", "fra-1"];
 
-/// A control node and another node, which both run workloads.
+/// Starts a control node and a second node, both of which run workloads.
 fn two_hosts() -> Processes {
     let mut hosts = Hosts::new(2);
     (0..2).for_each(|host| hosts.configure(host, "[workload]\nrun = \"on\"\n"));
@@ -57,7 +58,7 @@ fn a_command_runs_as_a_part_of_a_process_replica() {
     hosts.say(0, "workload exec app -i --timeout 9 -- true").failed(2, "USAGE");
     assert!(hosts.say(0, "workload exec app -i -- nothing").failed(1, "EXEC_FAILED").contains("could not run nothing"));
 
-    // Without -i and -t it is as for containers.
+    // Without `-i` and `-t`, the command behaves as it does for containers.
     let failed = hosts.say(0, "workload exec app -- head -c 99999 /dev/zero /absent");
     let data = &failed.json["data"];
     assert_eq!((failed.exit, &data["exit_code"], &data["is_cut"]), (1, &json!(1), &json!(true)), "{}", data["stderr"]);
@@ -80,7 +81,8 @@ fn a_command_runs_as_a_part_of_a_process_replica() {
     assert_eq!(child.wait_with_output().unwrap().status.code(), Some(137));
 }
 
-/// Writes long lines among short ones, each in a packet of its own. It makes a file once its output is full or cut.
+/// A script that writes a mix of long and short lines, each in its own packet. It creates a file once its output is
+/// blocked or closed.
 const CHATTY: &str = r"
 import os, select, signal, sys, time
 signal.signal(signal.SIGHUP, signal.SIG_IGN)

@@ -1,4 +1,4 @@
-//! The fleet as files: `export`, `plan` and `apply` on real nodes.
+//! Tests managing the cluster as files, with `export`, `plan` and `apply` on real nodes.
 
 use std::{
     collections::BTreeMap,
@@ -19,7 +19,7 @@ const SECRET: &str = "a-value-that-no-file-has";
 const MEDIA: &str =
     "balancers = [\"par-1\"]\n[relays.ams]\naddress = \"127.0.0.1:CLOSED\"\n[prefix_pins]\n\"live/\" = \"ams\"\n";
 
-/// A text with a port of these tests, on which nothing listens, in the place of `CLOSED`.
+/// Replaces `CLOSED` in `text` with a port that is reserved for these tests and on which nothing listens.
 fn filled(text: &str) -> String {
     static CLOSED: LazyLock<u16> = LazyLock::new(|| free_ports(1)[0]);
     text.replace("CLOSED", &CLOSED.to_string())
@@ -31,7 +31,7 @@ fn fleet() -> Hosts {
     hosts
 }
 
-/// Runs a command on the control node. The line is split as by a shell.
+/// Runs a command on the control node. The line is split into words as a shell would split it.
 fn say(hosts: &Hosts, line: &str) -> CommandOutput {
     let words = shlex::split(&filled(line)).unwrap();
     let words: Vec<&str> = ["--json"].into_iter().chain(words.iter().map(String::as_str)).collect();
@@ -71,7 +71,7 @@ fn tree(top: &Path) -> BTreeMap<PathBuf, String> {
     files
 }
 
-/// The changes of a plan that has some, as `add link db`.
+/// Returns the changes of a non-empty plan, in the form `add link db`.
 #[track_caller]
 fn planned(output: &CommandOutput) -> Vec<String> {
     assert_eq!(output.exit, 6, "{}", output.text);
@@ -79,7 +79,7 @@ fn planned(output: &CommandOutput) -> Vec<String> {
     output.json["data"]["changes"].as_array().unwrap().iter().map(title).collect()
 }
 
-/// The entries of the audit that a command has caused. The cluster adds findings of its own at any time.
+/// Returns the audit entries that were caused by commands. The cluster may add its own entries at any time.
 fn audit(hosts: &Hosts) -> Vec<Value> {
     let mut entries = say(hosts, "audit").done()["lines"].as_array().unwrap().clone();
     entries.retain(|entry| entry["by"] == "ams-1" && !entry["action"].as_str().unwrap().starts_with("relay "));
@@ -87,7 +87,7 @@ fn audit(hosts: &Hosts) -> Vec<Value> {
     entries
 }
 
-/// What the ordinary commands say of the configuration, without what differs from cluster to cluster.
+/// Returns the configuration as the regular commands report it, without the fields that differ between clusters.
 fn configuration(hosts: &Hosts) -> Value {
     fn strip(value: &mut Value) {
         match value {
@@ -161,7 +161,7 @@ fn an_exported_fleet_is_the_same_on_a_new_cluster_and_a_second_apply_changes_not
     assert_eq!(read(&old, "fleet/links/db.toml"), filled(&link));
     assert!(read(&old, "fleet/workloads/api.toml").contains("memory = \"512M\"\n"));
     assert_eq!(say(&old, "plan fleet --prune").done()["changes"], json!([]));
-    // The file of a workload is also one for the command that has always read it.
+    // An exported workload file also works with the existing `workload apply` command.
     let before = audit(&old);
     say(&old, "workload apply fleet/workloads/job.toml --detach").done();
     assert_eq!(audit(&old), before);
@@ -185,12 +185,12 @@ fn an_exported_fleet_is_the_same_on_a_new_cluster_and_a_second_apply_changes_not
     let before = audit(&new);
     assert_eq!(say(&new, "apply fleet --prune").done()["applied"], 0);
     assert_eq!(audit(&new), before);
-    // A change of another option sends the variable of several lines back as it was.
+    // Changing another option sends the multi-line variable back unchanged.
     for seconds in [4, 3] {
         say(&new, &format!("workload set api --stop-timeout {seconds} --detach")).done();
     }
     assert_eq!(say(&new, "plan fleet").done()["changes"], json!([]));
-    // Any other node knows only a part, and an export of that would have --prune remove the rest.
+    // Other nodes only know part of the state, and `--prune` with such an export would remove the rest.
     assert_eq!(new.say(1, &format!("export {}", new.path("part").display())).exit, 3);
     assert!(!new.path("part").exists());
 }
@@ -221,7 +221,7 @@ fn a_plan_is_applied_only_as_it_was_reviewed_and_removes_only_when_asked() {
     write(&hosts, "f/cluster.toml", "[settings]\nflow_wait_seconds = 91\n");
     say(&hosts, &format!("apply f --yes --plan {reviewed}")).failed(3, "PLAN_STALE");
     assert_eq!(audit(&hosts), before);
-    // What the plan does not touch may change, and a job that is repeated succeeds.
+    // Items that the plan does not touch may change, and a repeated job succeeds.
     let reviewed = id("plan f");
     say(&hosts, "health server add other --address 127.0.0.1:CLOSED").done();
     for applied in [3, 0] {
@@ -229,7 +229,7 @@ fn a_plan_is_applied_only_as_it_was_reviewed_and_removes_only_when_asked() {
     }
     assert_eq!(say(&hosts, "plan f").done()["kept"], json!([{ "kind": "server", "name": "other" }]));
 
-    // The new link needs the port of the old one, so that goes first.
+    // The new link needs the old link's port, so the old link is removed first.
     for name in ["links/db.toml", "workloads/job.toml", "cluster.toml"] {
         fs::remove_file(hosts.path("f").join(name)).unwrap();
     }
@@ -243,7 +243,7 @@ fn a_plan_is_applied_only_as_it_was_reviewed_and_removes_only_when_asked() {
     assert_eq!(say(&hosts, "secret list").done()["secrets"][0]["name"], "password");
     assert_eq!(say(&hosts, "setting show flow_wait_seconds").done()["value"], 60);
 
-    // Neither an empty directory nor a mistyped folder stands for an empty fleet.
+    // Neither an empty directory nor a mistyped folder name is treated as an empty cluster.
     fs::create_dir(hosts.path("empty")).unwrap();
     say(&hosts, "apply empty --prune --yes").failed(1, "CONFIG_UNREADABLE");
     write(&hosts, "f/cluster.toml", "");
@@ -269,7 +269,7 @@ fn new_workloads_start_side_by_side_and_nothing_is_begun_after_a_failure() {
 
     write_workload(&hosts, "c", "/bin/false");
     write_workload(&hosts, "d", "/bin/sleep 600");
-    // Without a port it would count as running for a moment at each new try.
+    // Without a port, the workload would briefly count as running on each retry.
     let missing = "/nowhere".repeat(30);
     let port = free_ports(1)[0];
     let text = format!("[workload]\nname = \"e\"\nrun = \"{missing}\"\nport = {port}\non = \"fra-1, par-1\"\n");
@@ -290,7 +290,7 @@ fn new_workloads_start_side_by_side_and_nothing_is_begun_after_a_failure() {
     assert!(warnings.contains("workload e is as its file says, but was found down"), "{warnings}");
     assert!(!warnings.contains("workload d"), "{warnings}");
     assert_eq!(again.done()["applied"], 1);
-    // A reason that is too long loses its middle, and not the cause at its end.
+    // An overlong reason is shortened in the middle, which preserves the cause at its end.
     hosts.until(0, "workload history e", |history| {
         history["rollouts"][0]["rollout"]["error"]["reason"].to_string().contains("No such file")
     });

@@ -1,7 +1,8 @@
-//! The commands of `docs/first-link.md`, run as they stand, with the output that the page shows. Its three hosts are set up by
-//! hand, with the commands of `docs/installing.md`.
+//! Runs the commands in `docs/first-link.md` verbatim and compares their output with the page. The three hosts are set
+//! up manually, using the commands in `docs/installing.md`.
 //!
-//! A block of `sh` begins with `# on HOSTS`, and a block of `text` after it has lines of its output. `…` stands for any text.
+//! Each `sh` block starts with `# on HOSTS`, and a `text` block after it contains lines of its output. `…` matches any
+//! text.
 
 use std::{
     fs::{self, File},
@@ -17,12 +18,12 @@ const NAMES: [&str; 3] = ["ams-1", "fra-1", "par-1"];
 
 const PATH: &str = "/usr/sbin:/usr/bin:/sbin:/bin";
 
-/// These hosts have no systemd, so the test runs the unit's command itself. The test of the package runs the unit.
+/// These hosts have no systemd, so the test runs the unit's command directly. The package test runs the actual unit.
 const START: &str = "systemctl enable --now postroad";
 const NODE: &str = "postroad node";
 
-/// Gives a host its own name, `/etc`, `/var/lib` and `/run`. `cat` is the first of the host's processes: when its input
-/// closes, the kernel kills the others, even if the test itself was killed.
+/// Gives a host its own host name, `/etc`, `/var/lib` and `/run`. `cat` is the host's init process. When its input
+/// closes, the kernel kills all other processes, even if the test itself was killed.
 const BOOT: &str = "hostname \"$1\"
     mkdir -p etc state run home bin
     cp /etc/passwd /etc/group /etc/ld.so.cache hosts etc/
@@ -39,7 +40,7 @@ const BOOT: &str = "hostname \"$1\"
 #[derive(Debug)]
 struct Step {
     hosts: Vec<usize>,
-    /// It goes on in a terminal of its own.
+    /// Whether the commands keep running in their own terminal.
     stays: bool,
     commands: String,
     shown: Vec<String>,
@@ -66,7 +67,7 @@ fn steps(page: &str) -> Vec<Step> {
     steps
 }
 
-/// Whether a line is the one on the page, whatever its indentation.
+/// Returns whether a line matches the line on the page, ignoring indentation.
 fn fits(shown: &str, line: &str) -> bool {
     let (shown, line) = (shown.trim(), line.trim());
     let Some((start, rest)) = shown.split_once('…') else { return shown == line };
@@ -74,13 +75,13 @@ fn fits(shown: &str, line: &str) -> bool {
     (0..=line.len()).filter_map(|at| line.get(at..)).any(|tail| fits(rest, tail))
 }
 
-/// Whether the output has the lines of the page, in their order.
+/// Returns whether the output contains the page's lines in order.
 fn shows(output: &str, shown: &[String]) -> bool {
     let mut lines = output.lines();
     shown.iter().filter(|shown| shown.trim() != "…").all(|shown| lines.any(|line| fits(shown, line)))
 }
 
-/// Repeats `attempt` until it succeeds. Its error says what it has seen instead.
+/// Repeats `attempt` until it succeeds. Its error describes what it found instead.
 #[track_caller]
 fn until<T>(mut attempt: impl FnMut() -> Result<T, String>) -> T {
     let deadline = Instant::now() + PATIENCE;
@@ -133,11 +134,12 @@ impl Host {
         Terminal { shell, screen }
     }
 
-    /// Runs commands to their end, and types a passphrase when they ask for one.
+    /// Runs commands to completion, and types a passphrase when prompted.
     fn run(&mut self, commands: &str) -> (ExitStatus, String) {
         let mut terminal = self.open(commands);
         let exit = until(|| {
-            // The program discards what was typed too early, so this types until it ends. By then, writing may fail.
+            // The program discards input that was typed too early, so keep typing until it exits. The write may fail
+            // once it has exited.
             if terminal.text().to_lowercase().contains("passphrase") {
                 let _ = terminal.shell.stdin.as_mut().unwrap().write_all(b"four random words\n");
             }
@@ -149,7 +151,7 @@ impl Host {
 
 impl Drop for Host {
     fn drop(&mut self) {
-        // This closes its input first.
+        // `wait` first closes the process's input.
         let _ = self.first.wait();
     }
 }
@@ -164,7 +166,7 @@ impl Terminal {
         String::from_utf8_lossy(&fs::read(&self.screen).unwrap()).replace("\r\n", "\n")
     }
 
-    /// How far the page's service has counted. A second connection would begin at 1 again.
+    /// Returns how far the page's service has counted. A second connection would start again at 1.
     fn count(&self) -> usize {
         let text = self.text();
         let lines: Vec<&str> = text.split_inclusive('\n').filter_map(|line| line.strip_suffix('\n')).collect();
@@ -178,7 +180,7 @@ struct Reader {
     hosts: Vec<Host>,
     /// The terminals that stay open, each with its host and its commands.
     open: Vec<(usize, String, Terminal)>,
-    /// The output of all commands that have ended.
+    /// The output of all completed commands.
     printed: String,
 }
 
@@ -202,7 +204,7 @@ impl Reader {
             self.open.push((host, commands.clone(), terminal));
             output
         } else if commands == "postroad status" {
-            // A reader repeats it too.
+            // A reader would also repeat this command.
             assert!(!step.shown.is_empty(), "the page does not say what to wait for");
             until(|| as_shown(self.hosts[host].run(&commands).1))
         } else {
@@ -217,7 +219,7 @@ impl Reader {
         }
     }
 
-    /// Starts a node, and waits until the cluster has its relay. The hosts start in their order.
+    /// Starts a node and waits until the cluster reports its relay as ready. The hosts must be started in order.
     fn start(&mut self, host: usize) {
         let terminal = self.hosts[host].open(NODE);
         self.open.push((host, NODE.to_owned(), terminal));

@@ -1,4 +1,4 @@
-//! What `status` and `diagnose` tell people about three hosts that are each control node and relay.
+//! Tests what `status` and `diagnose` show for three hosts that are each a control node and a relay.
 
 use std::{
     thread::sleep,
@@ -16,7 +16,7 @@ use serde_json::{Value, json};
 
 const URL: &str = "http://shop.example.com";
 
-/// The workload `shop` may run on every host, and each serves its URL.
+/// Starts a cluster in which the workload `shop` may run on every host, and every host serves its URL.
 fn fleet() -> Hosts {
     let port = free_port();
     let postroad = paths::program();
@@ -39,8 +39,8 @@ fn fleet() -> Hosts {
     hosts
 }
 
-/// Repeats a command until its text is as wanted, since a busy machine has passing problems of its own. Returns its exit
-/// status and that text, whose lines fit a terminal.
+/// Repeats a command until it prints the expected text, because a busy machine causes transient problems. Returns the
+/// exit status and the text, whose lines must fit in a terminal.
 #[track_caller]
 fn screen(hosts: &Hosts, words: &[&str], wanted: impl Fn(&str) -> bool) -> (Option<i32>, String) {
     let deadline = Instant::now() + PATIENCE;
@@ -79,7 +79,7 @@ fn three_hosts_that_can_lose_any_one_are_ok() {
     assert_eq!((exit, text.lines().count()), (Some(0), 6), "{text}");
     assert!(line_of(&text, "shop").contains(" running ") && line_of(&text, "shop").ends_with(URL), "{text}");
     screen(&hosts, &["status", "--verbose"], |text| text.contains("3 of 3 voting"));
-    // The console shows this page. The loss of a second relay would end the lease.
+    // This is the page that the console shows. Losing a second relay would end the lease.
     hosts.until(0, "diagnose", |found| {
         let page = &found["overview"];
         page["sentence"] == "ok. It survives the loss of any one host." && page["can_lose"]["relays"] == 1
@@ -89,7 +89,7 @@ fn three_hosts_that_can_lose_any_one_are_ok() {
     let (_, text) = screen(&hosts, &["diagnose"], |text| text.contains("13 checks passed"));
     assert!(text.contains("off the control nodes") && text.lines().count() <= 20, "{text}");
 
-    // A workload that cannot move is an exception on its own line, and no problem of the fleet.
+    // A workload that cannot move is shown as an exception on its own line, and does not count as a cluster problem.
     let add = ["workload", "add", "db", "--run", "/bin/sleep 600", "--on", "fra-1", "--prove-after", "1"];
     let added = hosts.command(0, &add).output().unwrap();
     assert!(added.status.success(), "{added:?}");

@@ -1,4 +1,5 @@
-//! A former control node is removed as a control node, and an operator's restart of an actor is no crash.
+//! Tests two safeguards: a former control node is still treated as a control node when it is removed, and an
+//! operator's restart of an actor does not count as a crash.
 
 use std::fs;
 
@@ -11,7 +12,7 @@ use postroad_test_support::{
 use rustix::process::Signal;
 use serde_json::{Value, json};
 
-/// The control nodes ams-1 and fra-1, with a secret that no workload uses, and an unused token.
+/// Starts the control nodes ams-1 and fra-1, with an unused secret and an unused token.
 fn two_controls() -> (Hosts, Value) {
     let mut hosts = Hosts::new(3);
     hosts.init_cluster();
@@ -56,7 +57,7 @@ fn restarts_from_the_console_never_end_the_worker() {
     let made = hosts.say(0, "console --make-token ann --role act").done();
     let form = format!("do=restart&reason=a+test&token={}", made["token"].as_str().unwrap());
     let worker = hosts.worker(0);
-    // The limit is the supervisor's, so it makes no difference which of its children are restarted.
+    // The restart limit belongs to the supervisor, so it does not matter which of its children are restarted.
     for count in 1..=8 {
         eventually("the actor is restarted", || act(&console, &format!("{form}&what=node/control")).0 == 303);
         eventually("the restart is in its history", || {

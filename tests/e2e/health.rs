@@ -1,5 +1,5 @@
-//! Servers as an operator sees them: added, changed and explained by commands, and followed by programs that know nothing
-//! of Postroad, while one of them fails.
+//! Tests health-checked servers from an operator's perspective. Commands add, change and explain the servers, and
+//! programs that know nothing about Postroad follow the route while one server fails.
 
 use std::{
     fs,
@@ -14,7 +14,7 @@ use postroad_test_support::{
     ports,
 };
 
-/// A response of the console: its status, its tag and its body.
+/// Sends a request to the console and returns the status, the entity tag and the body.
 fn get(console: SocketAddr, path: &str, known: &str) -> (u16, String, String) {
     let mut stream = TcpStream::connect(console).unwrap();
     stream.set_read_timeout(Some(PATIENCE)).unwrap();
@@ -28,7 +28,7 @@ fn get(console: SocketAddr, path: &str, known: &str) -> (u16, String, String) {
     (head[9..12].parse().unwrap(), tag, body.to_owned())
 }
 
-/// Waits until a file has this text.
+/// Waits until a file contains exactly this text.
 #[track_caller]
 fn until_written(hosts: &Hosts, file: &str, expected: &str) {
     let deadline = Instant::now() + PATIENCE;
@@ -51,7 +51,7 @@ fn servers_are_described_explained_and_followed_while_one_fails() {
     let (one, other) = (TcpListener::bind(ports::free_address()).unwrap(), TcpListener::bind("127.0.0.1:0").unwrap());
     let (first, second) = (one.local_addr().unwrap(), other.local_addr().unwrap());
 
-    // Nothing is there yet, and wrong names and rules are told.
+    // Nothing is configured yet, and wrong names and invalid settings are reported.
     assert_eq!(hosts.say(0, "health").done()["servers"].as_array().map(Vec::len), Some(0));
     hosts.say(0, "health explain web-1").failed(3, "SERVER_UNKNOWN");
     hosts.until(0, "health route list", |_| true);
@@ -71,7 +71,7 @@ fn servers_are_described_explained_and_followed_while_one_fails() {
     let near = hosts.say(0, "health route show wep").failed(3, "ROUTE_UNKNOWN");
     assert!(near.contains("did you mean web"), "{near}");
 
-    // Any client reads the route over HTTP, and hears of a change while it waits.
+    // Any client can read the route over HTTP, and is notified of a change while it is long polling.
     let (status, tag, body) = get(console, "/api/health/routes/web", "");
     assert!(status == 200 && body.contains(&first.to_string()), "{status} {body}");
     assert_eq!(get(console, "/api/health/routes/web", &tag).0, 304);
@@ -81,7 +81,7 @@ fn servers_are_described_explained_and_followed_while_one_fails() {
         (get(console, "/api/health/routes/web?wait=30", &tag), began.elapsed())
     });
 
-    // A program gets the list as a file, and a command of its own.
+    // A program can receive the list as a file and through its own command.
     let line = [
         "health",
         "route",
@@ -104,7 +104,7 @@ fn servers_are_described_explained_and_followed_while_one_fails() {
     assert!(status == 200 && body.contains(&second.to_string()), "{status} {body}");
     assert!(took < Duration::from_secs(25), "the change ended the wait, not its time: {took:?}");
 
-    // The service stops, and its own node says so.
+    // The service stops, and its own node reports that.
     hosts.until(0, "health explain web-1", |shown| shown["server"]["witnesses"]["ams-1"]["took_ms"].is_u64());
     hosts.until(0, "health explain web-1", |shown| {
         shown["server"]["host"]["figures"]["memory_bytes"].as_u64() > Some(0)
@@ -120,7 +120,7 @@ fn servers_are_described_explained_and_followed_while_one_fails() {
     );
     hosts.until(0, "status", |status| status["health"]["by_verdict"]["unavailable"] == 1);
 
-    // The best that there is, and never nothing; also when the route is gone.
+    // Clients get the best available server and never an empty list, even after the route is removed.
     hosts.say(0, "health server remove web-2").failed(3, "NOT_CONFIRMED");
     hosts.say(0, "health server remove web-2 --yes").done();
     until_written(&hosts, "seen", &format!("server {first};\n"));
@@ -130,7 +130,7 @@ fn servers_are_described_explained_and_followed_while_one_fails() {
     hosts.until(0, "health route list", |routes| routes["routes"].as_object().is_some_and(serde_json::Map::is_empty));
     std::thread::sleep(Duration::from_secs(1));
     until_written(&hosts, "list", &format!("server {first};\n"));
-    // What runs there now is another node's business: nothing of the verdict is left.
+    // The server now refers to a different service and node, so its old verdict is cleared.
     hosts.say(0, &format!("health server set web-1 --address {second} --on=")).done();
     hosts.until(0, "health", |page| page["servers"][0]["state"] == "ok");
 }

@@ -1,4 +1,4 @@
-//! HTTP requests to a workload with two replicas, as browsers and scripts send them: `curl` and a socket.
+//! Sends HTTP requests to a workload with two replicas as browsers and scripts would, using `curl` and a raw socket.
 
 use std::{
     collections::BTreeSet,
@@ -20,7 +20,8 @@ use postroad_test_support::{
 };
 use serde_json::Value;
 
-/// It answers with its host's number and what it was sent. The replica on the second host fails as the path says.
+/// A server that responds with its host's number and the request that it received. The replica on the second host fails
+/// in the way that the path specifies.
 const SERVER: &str = "#!/usr/bin/python3
 import http.server, json, os, subprocess, time
 WHO = subprocess.check_output(['hostname', '-I'], text=True).split()[0].split('.')[-1]
@@ -74,11 +75,11 @@ class Replica(http.server.BaseHTTPRequestHandler):
 http.server.ThreadingHTTPServer(('127.0.0.1', 8080), Replica).serve_forever()
 ";
 
-/// The first host passes requests on.
+/// The first host is the ingress.
 const CONFIG: &str = "[workload]\nrun = \"on\"\n[http]\nlisten = \"127.0.0.1:8000\"\nlisten_tls = \"127.0.0.1:8443\"\n\
                       certificate = \"DIR/http.pem\"\nkey = \"DIR/http.key\"\n";
 
-/// What `curl` with these arguments gets on the first host: the status, and the content.
+/// Runs `curl` with these arguments on the first host, and returns the status and the body.
 fn curl(networks: Networks, arguments: &[&str]) -> (u16, Value) {
     let mut command = networks.command(0, "curl");
     command.args(["--silent", "--insecure", "--max-time", "30", "--write-out", "\n%{http_code}"]);
@@ -91,7 +92,7 @@ fn curl(networks: Networks, arguments: &[&str]) -> (u16, Value) {
     (status.parse().unwrap(), serde_json::from_str(content).unwrap_or(Value::Null))
 }
 
-/// A cluster with a replica on each of these nodes.
+/// Starts a cluster with a replica on each of these nodes.
 fn cluster_with_http([first, second]: [&str; 2]) -> Option<Hosts> {
     programs::find(&["python3", "hostname", "ip", "curl"])?;
     let hosts = Hosts::apart(NAMES.len())?;
@@ -116,7 +117,7 @@ fn cluster_with_http([first, second]: [&str; 2]) -> Option<Hosts> {
     Some(hosts)
 }
 
-// AV-40: requests reach the replicas of a workload by their address, and another one where the first fails.
+// AV-40: requests reach a workload's replicas through its address, and go to another replica if the first one fails.
 #[test]
 fn requests_reach_a_replica_that_answers() {
     let Some(mut hosts) = cluster_with_http(["fra-1", "par-1"]) else { return };
@@ -148,7 +149,7 @@ fn requests_reach_a_replica_that_answers() {
             assert_eq!(curl(&[&at(path)]).0, 200, "{path} is answered by the other replica");
         }
     }
-    // What may have been done is not done twice, and its client hears of it.
+    // A request that may already have been processed is not retried, and its client gets an error.
     let mut posts = Vec::new();
     eventually("a POST reaches the replica that hangs up", || {
         posts.push(curl(&["--data", "x", &at("/hangs-up/post")]).0);
@@ -170,19 +171,19 @@ fn requests_reach_a_replica_that_answers() {
         assert_eq!(curl(&[arguments, &[&at("/a/../../b")]].concat()).0, 400, "{arguments:?}");
     }
 
-    // With TLS alone, also over HTTP/2.
+    // Serve only over TLS, including HTTP/2.
     hosts.say(0, "workload set api --from ams-1=https://example.org").done();
     eventually("plain HTTP is redirected", || curl(&[&at("/x")]).0 == 308);
     for version in ["--http1.1", "--http2"] {
         let (status, said) = curl(&[version, "--location", &at("/x")]);
         assert_eq!((status, &said["headers"]["x-forwarded-proto"]), (200, &"https".into()), "{version}");
     }
-    // Browsers send each cookie as a field of its own.
+    // Browsers send each cookie as a separate header field.
     let (_, said) = curl(&["--http2", "-H", "Cookie: csrftoken=1", "-H", "Cookie: sessionid=2", &tls("/login")]);
     assert_eq!(said["headers"]["cookie"], "csrftoken=1; sessionid=2");
     assert_eq!(curl(&["--head", "https://example.org:8443/"]).0, 501, "the program's own errors arrive");
 
-    // Another protocol, as WebSockets have one.
+    // Upgrade to another protocol, as WebSockets do.
     hosts.say(0, "workload set api --from ams-1=http://*").done();
     let by_any_name = || curl(&["http://127.0.0.1:8000/"]).0;
     eventually("every name leads to the workload", || by_any_name() == 200);
@@ -198,13 +199,13 @@ fn requests_reach_a_replica_that_answers() {
     });
     assert!(echoed.starts_with("HTTP/1.1 101") && echoed.ends_with("HELLO\n"), "{echoed}");
 
-    // Any node tells that nobody gets in there.
+    // Any node reports that the ingress on that node is closed.
     hosts.say(0, "workload set api --from fra-1=http://example.org").done();
     let shown = hosts.until(2, "workload show api", |shown| shown["status"]["closed"][0][0] == "fra-1");
     assert!(shown.to_string().contains("set listen in [http]"), "{shown}");
     hosts.say(0, "workload set api --no-from fra-1").done();
 
-    // A node that stops lets requests end, and its next start is ready for them.
+    // A node that is stopping lets requests finish, and is ready for requests after its next start.
     hosts.say(0, "workload set api --from ams-1=http://a.org --from ams-1=http://example.org").done();
     eventually("only these names lead to the workload", || by_any_name() == 404);
     let slow = std::thread::spawn({
@@ -226,7 +227,7 @@ fn requests_reach_a_replica_that_answers() {
     });
 }
 
-// The replica accepts connections, so its check passes, and only the ingress can notice that it hangs.
+// The replica accepts connections, so its health check passes, and only the ingress can detect that it is hung.
 #[test]
 fn a_slow_replica_keeps_its_request_and_a_hung_one_gets_no_new_ones() {
     let Some(hosts) = cluster_with_http(["ams-1", "fra-1"]) else { return };
@@ -234,7 +235,7 @@ fn a_slow_replica_keeps_its_request_and_a_hung_one_gets_no_new_ones() {
     let curl = |arguments: &[&str], path: &str| {
         curl(networks, &[arguments, &[&format!("http://example.org:8000{path}")]].concat())
     };
-    // The hosts at which a request has arrived.
+    // Returns the hosts that received a request.
     let arrived = |request: &str| -> Vec<String> {
         let lines = fs::read_to_string(hosts.path("arrived")).unwrap();
         lines.lines().filter_map(|line| line.strip_prefix(&format!("{request} "))).map(str::to_owned).collect()
@@ -263,7 +264,7 @@ fn a_slow_replica_keeps_its_request_and_a_hung_one_gets_no_new_ones() {
             eventually("a replica has it", || !arrived(&request).is_empty());
             arrived(&request) == ["1"]
         });
-        // Until it has been silent for a second, it may get more.
+        // The replica may receive more requests until it has been unresponsive for one second.
         eventually("the other replica answers", || curl(&["--max-time", "2"], "/").1["who"] == "2");
         for _ in 0..15 {
             let (status, said) = curl(&[], "/");

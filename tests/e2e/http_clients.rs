@@ -1,4 +1,4 @@
-//! The client's side of the HTTP ingress: spellings of a request, protocols and limits.
+//! Tests the client side of the HTTP ingress: different ways of writing a request, protocols and limits.
 
 use std::{
     fs,
@@ -15,7 +15,7 @@ use postroad_test_support::{
     wait::eventually,
 };
 
-/// All that comes until the node closes the connection.
+/// Reads until the node closes the connection.
 fn rest(mut tcp: TcpStream) -> Answer {
     let mut text = String::new();
     tcp.read_to_string(&mut text).unwrap();
@@ -29,7 +29,8 @@ fn requests_reach_their_workload_however_clients_write_them() {
     let other = site.add("other", &["http://*", "http://www.b.test"]);
     let shop = site.add("shop", &["http://a.test/shop", "http://*.b.test", "https://c.test"]);
 
-    // These two pause for long enough that the node gives up their buffers, one of them in the middle of a head.
+    // These two connections stay idle long enough for the node to release their buffers. One of them pauses in the
+    // middle of a request head.
     let mut idle = site.send(1, "GET /1 HTTP/1.1\r\nHost: a\r\n\r\n");
     let mut halfway = site.send(1, "GET /1 HTTP/1.1\r\nHost: a\r\n\r\nGET /2 HTTP/1.1\r\nHo");
     assert_eq!((Answer::read(&mut idle).status(), Answer::read(&mut halfway).status()), (200, 200));
@@ -69,7 +70,8 @@ fn requests_reach_their_workload_however_clients_write_them() {
     assert!(answer.status() == 308 && answer.0.contains("location: https://c.test/x?y\r\n"), "{answer:?}");
     let answer = curl(&[&secure.replace("https", "http")]);
     assert!(answer.status() == 400 && answer.0.ends_with("this port needs https://\n"), "{answer:?}");
-    // The node waits only some seconds for such a client, which an overloaded machine may need for one answer.
+    // The node only waits a few seconds for such a client, and an overloaded machine may take that long for one
+    // response.
     eventually("a client that has closed its sending half gets its answer", || {
         let tcp = site.send(1, "POST / HTTP/1.1\r\nHost: a\r\nContent-Length: 2\r\n\r\nhi");
         tcp.shutdown(Shutdown::Write).unwrap();
@@ -98,7 +100,7 @@ fn requests_reach_their_workload_however_clients_write_them() {
     assert!(set.text.contains("no longer serves http://a.test/shop, http://*.b.test"), "{}", set.text);
     assert!(set.text.contains("matches only a *"), "{}", set.text);
 
-    // Like libcurl between two requests, this client does not read, and so never confirms the GOAWAY.
+    // Like libcurl between two requests, this client does not read, so it never acknowledges the GOAWAY.
     let _not_reading = site.get_over_http2("/");
     site.hosts.signal(0, rustix::process::Signal::TERM);
     assert!(!site.hosts.log(0).contains("are cut off"), "{}", site.hosts.log(0));
@@ -128,13 +130,13 @@ fn a_request_past_a_limit_gets_the_status_of_that_limit() {
         assert_eq!(ask(1, sent.clone()).status(), status, "{sent}");
     }
     let secure = format!("https://127.0.0.1:{}/", site.secure);
-    // curl is still sending when the answer comes, and would drop the answer if its stream were reset.
+    // curl is still sending when the response arrives, and would discard the response if its stream were reset.
     let large = site.hosts.path("large");
     fs::write(&large, vec![0; 3 << 20]).unwrap();
     assert_eq!(curl(&["--http2", "--data-binary", &format!("@{}", large.display()), &secure]).status(), 413);
     assert_eq!(curl(&["--http2", "--cookie", &format!("a={}", "x".repeat(2_100)), &secure]).status(), 431);
 
-    // 127.0.0.2 is a client, and 127.0.0.1 a proxy that names its clients.
+    // 127.0.0.2 is a client, and 127.0.0.1 is a proxy that forwards its clients' addresses.
     let named = |client: &str| format!("X-Forwarded-For: {client}\r\n");
     let held = [(2, "192.0.2.1"), (2, "192.0.2.2"), (1, "192.0.2.3"), (1, "192.0.2.3:5000")];
     let held = held.iter().enumerate().map(|(number, (source, client))| {

@@ -1,4 +1,4 @@
-//! The HTTP ingress beside nginx, in front of nginx, and behind HAProxy.
+//! Tests the HTTP ingress compared with nginx, in front of nginx, and behind HAProxy.
 
 use std::{
     ffi::OsStr,
@@ -20,7 +20,7 @@ use postroad_test_support::{
     wait::eventually,
 };
 
-/// Starts a server whose last argument is a file with this configuration, and waits for its port.
+/// Starts a server, passing a file with this configuration as its last argument, and waits until it listens.
 fn start_server(site: &IngressSite, command: &[&str], config: &str, port: u16) -> Option<Process> {
     let program = programs::find(&command[..1])?.remove(0);
     let file = site.hosts.path("server.conf");
@@ -30,7 +30,7 @@ fn start_server(site: &IngressSite, command: &[&str], config: &str, port: u16) -
     Some(process)
 }
 
-/// Sends the bytes so many at a time.
+/// Sends the bytes in chunks of size `step`.
 fn send(port: u16, bytes: &[u8], step: usize) -> TcpStream {
     let mut tcp = TcpStream::connect(("127.0.0.1", port)).unwrap();
     tcp.set_read_timeout(Some(PATIENCE)).unwrap();
@@ -46,7 +46,7 @@ fn get(target: &[u8]) -> Vec<u8> {
     [b"GET ", target, b" HTTP/1.1\r\nHost: a\r\n\r\n"].concat()
 }
 
-/// Bytes as the replica reports them.
+/// Decodes bytes in the same way as the replica does.
 fn latin1(bytes: &[u8]) -> String {
     bytes.iter().copied().map(char::from).collect()
 }
@@ -92,7 +92,7 @@ fn a_program_gets_the_same_requests_as_behind_nginx() {
 }
 
 fn every_visible_byte_passes(port: u16, http2_port: u16) {
-    // Python takes 0x85 and 0xa0 for spaces.
+    // Python treats 0x85 and 0xa0 as whitespace.
     let visible: Vec<u8> = (b'!'..=0xff).filter(|byte| !b"#%?\x7f\x85\xa0".contains(byte)).collect();
     let all = [b"/", &visible[..], b"?%?", &visible, b"#x"].concat();
     let mut kept = send(port, b"", 1);
@@ -130,7 +130,8 @@ fn bodies_between_pipelined_requests_stay_bodies(port: u16) {
 fn paths_pass_however_http2_encodes_them(port: u16) {
     let mut tcp = send(port, b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0", 5);
     let cases: [(&[u8], Option<&str>); 9] = [
-        // The path and another field enter the table. Then the path is used whole, and by its name.
+        // The path and another field are added to the HPACK dynamic table. The path is then referenced as a whole
+        // entry, and by name only.
         (b"\x44\x03/<1\x40\x01x\x01y", Some("/<1")),
         (b"\xbf\xbe", Some("/<1")),
         (b"\x7f\x00\x03/<2", Some("/<2")),
@@ -196,7 +197,8 @@ fn only_named_balancers_say_who_the_visitor_is() {
     }
     eventually("the log says why", || site.hosts.log(0).contains("without a PROXY header"));
 
-    // A visitor may have two connections for each of its requests, whatever the others of its balancer have.
+    // A client may have two connections per allowed request, regardless of the other clients behind the same load
+    // balancer.
     let mut open = Vec::new();
     for (visitor, status) in [(1, 200), (1, 200), (1, 200), (1, 200), (1, 429), (2, 200)] {
         let mut tcp = ask(9, &format!("PROXY TCP4 192.0.2.{visitor} 127.0.0.1 5 80\r\n"));

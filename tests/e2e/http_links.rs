@@ -1,4 +1,5 @@
-//! A service that Postroad does not run, published by a link, until a workload takes its address.
+//! Tests a service that Postroad does not run and that is published through a link, until a workload takes over its
+//! address.
 
 use std::{
     fs,
@@ -17,7 +18,7 @@ use serde_json::Value;
 
 const PAGE: &str = "<h1>Back soon</h1>";
 
-/// ams-1 accepts requests, and db-1 accepts nothing. The link `wiki` leads to the returned port of db-1.
+/// Starts ams-1, which is an ingress, and db-1, which is not. The link `wiki` points to the returned port on db-1.
 fn published() -> Option<(IngressSite, u16)> {
     let (hosts, port) = (Hosts::new(2), free_port());
     let pages = hosts.path("pages");
@@ -38,7 +39,7 @@ fn ask(site: &IngressSite, line: &str) -> Answer {
     Answer::read(&mut site.send(1, format!("{line} HTTP/1.1\r\nHost: wiki.test\r\nContent-Length: 0\r\n\r\n")))
 }
 
-/// Waits until the worst address has this state and reason.
+/// Waits until the address in the worst state has this state and reason.
 #[track_caller]
 fn listed(site: &IngressSite, state: &str, why: &str) -> Value {
     let fits = |it: &Value| it["state"] == state && it["why"].as_str().unwrap().contains(why);
@@ -64,7 +65,7 @@ fn a_link_shows_the_operators_page_until_its_service_runs() {
     let seen = curl(&["--header", "Host: wiki.test", "--data-binary", &file, &url]).json();
     assert!(seen["bytes"] == 8 << 20 && seen["headers"]["x-forwarded-proto"] == "https", "{seen}");
 
-    // The target moves to the ingress's own host, and a node without ports for HTTP gets an address.
+    // Move the target to the ingress's own host, and give an address to a node that has no HTTP ports.
     site.hosts.say(0, "link set wiki --to ams-1 --from db-1=http://a.test --from db-1=http://b.test").done();
     assert_eq!(listed(&site, "failing", "accepts no HTTP requests")["node"], "db-1");
     site.hosts.until(0, "status", |it| it["problems"].to_string().contains("db-1 reports: link wiki does not listen"));
@@ -104,7 +105,7 @@ fn an_address_moves_from_a_link_to_a_workload_without_a_failed_request() {
             hosts.until(0, "status", |status| status["links"].as_array().unwrap().len() == 1);
         });
         while !operator.is_finished() {
-            // A POST is never repeated, so it hides no failure.
+            // A POST is never retried, so it cannot hide a failure.
             let answer = ask(&site, "POST /");
             assert_eq!(answer.status(), 200, "{answer:?}");
             ports.push(answer.json()["port"].take());

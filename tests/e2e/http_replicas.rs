@@ -1,4 +1,5 @@
-//! What the ingress and a replica say to each other: reused connections, trailers, interim answers, HTTP/2 and gRPC.
+//! Tests the protocol between the ingress and a replica: connection reuse, trailers, interim responses, HTTP/2 and
+//! gRPC.
 
 use std::{
     fs,
@@ -20,7 +21,7 @@ use postroad_test_support::{
 
 const PYTHON: &str = "/usr/bin/python3";
 
-/// It answers with the number of the request on its connection, or as the path says.
+/// A server that responds with the request's number on its connection, unless the path specifies another behavior.
 const SERVER: &str = r"#!/usr/bin/python3
 import http.server, os, threading
 hinted = threading.Semaphore(0)
@@ -54,7 +55,8 @@ class Replica(http.server.BaseHTTPRequestHandler):
 http.server.ThreadingHTTPServer(('127.0.0.1', int(os.environ['PORT'])), Replica).serve_forever()
 ";
 
-/// Speaks HTTP/2 by its frames. It answers after a hint, but not to `fail`, and only in part to `cut`.
+/// A server that writes raw HTTP/2 frames. It sends an early hint before its response. It does not respond to `fail`,
+/// and sends only a partial response to `cut`.
 const HINTING: &str = r"#!/usr/bin/python3
 import os, socketserver, struct
 DATA, HEADERS, RST_STREAM, SETTINGS = 0, 1, 3, 4
@@ -82,7 +84,7 @@ class Replica(socketserver.StreamRequestHandler):
 socketserver.ThreadingTCPServer(('127.0.0.1', int(os.environ['PORT'])), Replica).serve_forever()
 ";
 
-/// Serves gRPC without arguments. With an address, it calls each kind of method there.
+/// Without arguments, this script is a gRPC server. With an address, it calls each kind of method at that address.
 const GRPC: &str = r"#!/usr/bin/python3
 import concurrent.futures, contextlib, grpc, itertools, os, queue, sys, threading
 from typing import Iterator
@@ -162,8 +164,9 @@ def call(address: str) -> None:
 call(sys.argv[1]) if sys.argv[1:] else serve()
 ";
 
-/// A replica without arguments, and a client with a port. Each gives the other no window until the ingress has taken all of
-/// both ends' one-byte frames. The client prints how many bytes each has got.
+/// Without arguments, this script is a replica, and with a port, it is a client. Neither end opens its flow control
+/// window until the ingress has accepted all one-byte frames from both ends. The client prints how many bytes each end
+/// received.
 const CHATTY: &str = r"#!/usr/bin/python3
 import os, socket, struct, sys, time
 from typing import Iterator
@@ -225,7 +228,7 @@ else:
                 serve(tcp)
 ";
 
-/// `ams-1` accepts requests at the returned port, and `fra-1` runs the program as `api`.
+/// Starts a cluster in which `ams-1` accepts requests on the returned port, and `fra-1` runs the program as `api`.
 fn site(program: &str) -> (Hosts, u16) {
     let (mut hosts, ingress, port) = (cluster(program), free_port(), free_port());
     let http = format!("listen = '127.0.0.1:{ingress}'\nbody_bytes_max = 10000000");
@@ -239,18 +242,19 @@ fn site(program: &str) -> (Hosts, u16) {
     (hosts, ingress)
 }
 
-/// All that comes back until the connection ends, in lower case. `rest` is what follows the request's usual headers.
+/// Sends a request and returns everything that is received until the connection closes, in lower case. `rest` is
+/// appended after the usual request headers.
 fn ask(port: u16, line: &str, rest: &str) -> String {
     let Ok(mut tcp) = TcpStream::connect(("127.0.0.1", port)) else { return String::new() };
     tcp.set_read_timeout(Some(PATIENCE)).unwrap();
     tcp.write_all(format!("{line} HTTP/1.1\r\nHost: a\r\nConnection: close\r\n{rest}").as_bytes()).unwrap();
     let mut answer = Vec::new();
-    // An answer that is cut off may end with a reset.
+    // A truncated response may end with a reset.
     let _ = tcp.read_to_end(&mut answer);
     String::from_utf8_lossy(&answer).to_lowercase()
 }
 
-/// The heads and the body that curl gets, in lower case.
+/// Returns the response heads and the body that curl receives, in lower case.
 fn curl(program: &Path, port: u16, path: &str, flags: &[&str]) -> String {
     let mut curl = Command::new(program);
     curl.args(["--noproxy", "*", "--include", "--silent", "--max-time", "40"]).args(flags);
@@ -320,7 +324,7 @@ fn connections_to_a_replica_are_reused_and_its_answers_arrive_as_they_were_meant
     assert!(answer.ends_with("2\r\nab\r\n0\r\ngot: 1 x 0 sum: 7\r\n\r\n"), "{answer}\n{}", hosts.log(0));
     interim_answers_arrive_before_the_final_one(&found[0], port);
     assert!(get("/coded").starts_with("http/1.1 502"), "the client could not know that the body is compressed");
-    // The end often reaches the ingress together with the part before it, but not always.
+    // The close often reaches the ingress together with the preceding data, but not always.
     for _ in 0..50 {
         let cut = get("/cut");
         assert!(cut.starts_with("http/1.1 200"), "the client learns what the replica has answered: {cut}");
@@ -340,7 +344,7 @@ fn connections_to_a_replica_are_reused_and_its_answers_arrive_as_they_were_meant
     head.args(["--noproxy", "*", "--http2-prior-knowledge", "--head", "--path-as-is", "--max-time", "40"]);
     let head = head.arg(format!("http://127.0.0.1:{port}/../a")).output().unwrap();
     assert!(head.status.success() && head.stdout.starts_with(b"HTTP/2 400"), "no answer to HEAD has a body: {head:?}");
-    // In available mode a replica outlives its node.
+    // In available mode, a replica outlives its node.
     hosts.say(0, "workload stop api");
 }
 

@@ -1,4 +1,4 @@
-//! Keepers and their replicas as real processes: whatever fails, a replica stops in time and leaves nothing.
+//! Tests real keeper and replica processes. Whatever fails, a replica stops in time and leaves nothing behind.
 
 use std::{
     collections::BTreeMap,
@@ -40,16 +40,16 @@ use tokio::time::sleep;
 
 mod setup;
 
-/// Not measured: ends a wait that would fail anyway.
+/// This is not a measured bound. It only ends a wait that would fail anyway.
 const PATIENCE: Duration = Duration::from_secs(30);
 
-/// Six processes in as many sessions, none of which stops when it is asked to.
+/// A script that runs six processes in six sessions, all of which ignore SIGTERM.
 const STUBBORN: &str = "trap '' TERM
     for i in 1 2 3 4 5; do (setsid sh -c 'while :; do sleep 1; done' &); done
     echo started
     while :; do sleep 1; done";
 
-/// How many processes those are, without their sleeps.
+/// The number of those processes, excluding their `sleep` children.
 const STUBBORN_PROCESSES: usize = 6;
 
 const fn ms(milliseconds: u64) -> Duration {
@@ -61,12 +61,12 @@ fn now() -> MonotonicTime {
     MonotonicTime(time.tv_sec as u64 * 1_000_000_000 + time.tv_nsec as u64)
 }
 
-/// A deadline that long from now, with half a second to stop by itself and a second to be killed.
+/// Returns a deadline `lifetime` from now, with 0.5 s for a graceful stop and 1 s for the kill.
 fn within(lifetime: Duration) -> Deadline {
     Deadline { until: now().saturating_add(lifetime), grace: ms(500), kill: ms(1_000) }
 }
 
-/// A deadline in two seconds, of which a busy machine may take nearly all to start the replica.
+/// Returns a deadline in two seconds. A busy machine may need nearly all of that time to start the replica.
 fn imminent() -> Deadline {
     Deadline { grace: ms(50), kill: ms(50), ..within(ms(2_000)) }
 }
@@ -79,7 +79,7 @@ async fn wait_until(what: &str, done: impl Fn() -> bool) {
     }
 }
 
-/// Every process, by what a file of its own in `/proc` says.
+/// Returns the IDs of all processes whose directory in `/proc` matches the predicate.
 fn processes(says: impl Fn(&Path) -> bool) -> Vec<i32> {
     let entries = fs::read_dir("/proc").unwrap().flatten();
     let numbered = entries.filter_map(|entry| Some((entry.file_name().to_str()?.parse().ok()?, entry.path())));
@@ -90,14 +90,14 @@ fn kill(pid: i32) {
     kill_process(Pid::from_raw(pid).unwrap(), Signal::KILL).unwrap();
 }
 
-/// A node's data directory, and the workload of its test.
+/// A node's data directory and the test's workload.
 struct Host {
     data: PathBuf,
     policy: String,
     replicas: Replicas,
-    /// That of the newest replica.
+    /// The epoch of the newest replica.
     epoch: AtomicU64,
-    /// Goes with the test.
+    /// The directory is removed when the test ends.
     _directory: Option<TempDir>,
 }
 
@@ -115,7 +115,7 @@ impl Host {
         Self { data: data.to_owned(), policy, replicas, epoch: AtomicU64::new(7), _directory: None }
     }
 
-    /// A replica that runs a script of the shell.
+    /// Returns the specification of a replica that runs a shell script.
     fn spec(&self, kind: ContainmentKind, deadline: Deadline, script: &str) -> ReplicaSpec {
         let epoch = Epoch(self.epoch.fetch_add(1, Ordering::Relaxed) + 1);
         ReplicaSpec {
@@ -137,7 +137,7 @@ impl Host {
         self.replicas.start(&self.spec(kind, within(lifetime), script)).await.unwrap()
     }
 
-    /// The processes of its replicas.
+    /// Returns the processes of this host's replicas.
     fn running(&self) -> Vec<i32> {
         let mark = format!("TEST_REPLICA={}", self.policy);
         processes(|process| {
@@ -154,7 +154,7 @@ impl Host {
         fs::read_to_string(self.directory().join(format!("{}.log", self.policy))).unwrap_or_default()
     }
 
-    /// What the newest keeper has left for the next node.
+    /// Returns the file that the newest keeper has left for the next node process.
     fn record_file(&self) -> PathBuf {
         self.directory().join(format!("{}-{}.json", self.policy, self.epoch.load(Ordering::Relaxed)))
     }
@@ -167,7 +167,7 @@ impl Host {
         self.record()["keeper"]["pid"].as_i64().unwrap() as i32
     }
 
-    /// Nothing of a replica may be left once its end was told. Its keeper stops a moment later.
+    /// Asserts that nothing is left of a replica once its end has been reported. Its keeper exits shortly afterwards.
     async fn assert_clean(&self) {
         assert_eq!(self.running(), [0; 0], "something runs");
         let group = format!("postroad-{}-", self.policy);
@@ -186,14 +186,14 @@ impl Host {
     }
 }
 
-/// Where this host has its cgroups of version 2.
+/// Returns the mount point of cgroup v2 on this host.
 fn cgroups() -> Option<PathBuf> {
     let mounts = fs::read_to_string("/proc/self/mountinfo").unwrap();
     let mount = mounts.lines().find(|line| line.contains(" - cgroup2 "))?;
     mount.split(' ').nth(4).map(PathBuf::from)
 }
 
-/// The ways to hold a replica together that this host allows.
+/// Returns the kinds of containment that this host supports.
 async fn kinds() -> Vec<ContainmentKind> {
     let mut kinds = Vec::new();
     for kind in ContainmentKind::ALL {
@@ -204,7 +204,7 @@ async fn kinds() -> Vec<ContainmentKind> {
                 eprintln!("{kind}: {}", kind.gap());
                 kinds.push(kind);
             }
-            // Groups are root's, unless a service manager gives some away.
+            // Only root can create cgroups, unless a service manager delegates some.
             Err(error) if kind == ContainmentKind::Cgroup && !geteuid().is_root() => skip::note(error),
             Err(error) => skip(error),
         }
@@ -237,7 +237,7 @@ async fn a_keeper_confirms_a_shorter_deadline_and_takes_no_revoked_one() {
         let lifetime = Duration::from_mins(10);
         let replica = host.start(kind, lifetime, "sleep 600").await;
         let revoked = within(lifetime);
-        // The second answer shows the deadline after an extension that the first order has overtaken.
+        // The second response shows the deadline after an extension that the first order has overtaken.
         let mut deadlines = Vec::new();
         for margin in [ms(1), ms(2)] {
             let below = revoked.until.saturating_add(margin);
@@ -290,7 +290,7 @@ async fn a_replica_stops_as_it_is_told() {
         assert!(begun.elapsed() >= ms(500), "it had no grace");
         host.assert_clean().await;
 
-        // As a host does that shuts down.
+        // Send SIGTERM, as a host does when it shuts down.
         let replica = host.start(kind, PATIENCE, "sleep 600").await;
         kill_process(Pid::from_raw(host.keeper()).unwrap(), Signal::TERM).unwrap();
         assert_eq!(replica.ended().await, ReplicaEnd::Stopped);
@@ -311,7 +311,7 @@ async fn a_replica_stops_as_it_is_told() {
 #[tokio::test]
 async fn a_planned_stop_waits_for_all_processes_and_reports_a_kill() {
     for kind in kinds().await {
-        // The script ends at once. Its server needs longer than the grace, and goes on once it may.
+        // The script exits immediately. Its server outlasts the grace period, and continues when the test allows it.
         let host = Host::new();
         let may_end = host.data.join("may-end");
         let saving = format!("echo saving; until [ -e {} ]; do sleep 0.1; done; printf saved; exit", may_end.display());
@@ -445,7 +445,7 @@ async fn a_hundred_replicas_leave_nothing_behind() {
         host.assert_clean().await;
         let is_dead_child = |process: &Path| {
             let stat = fs::read_to_string(process.join("stat")).unwrap_or_default();
-            // A keeper leads its own session, unlike the nodes and relays that other tests have not waited for yet.
+            // A keeper is a session leader, unlike the nodes and relays that other tests have not reaped yet.
             let pid = stat.split(' ').next().unwrap_or_default();
             stat.rsplit_once(')')
                 .is_some_and(|(_, rest)| rest.starts_with(&format!(" Z {} {pid} {pid} ", std::process::id())))
@@ -454,7 +454,7 @@ async fn a_hundred_replicas_leave_nothing_behind() {
     }
 }
 
-/// The controllers for limits that cgroup v2 does not have on this host, usually because cgroup v1 has them.
+/// Returns the limit controllers that cgroup v2 is missing on this host, usually because cgroup v1 has them.
 fn missing_controllers() -> Vec<&'static str> {
     let available = cgroups().and_then(|root| fs::read_to_string(root.join("cgroup.controllers")).ok());
     let available = available.unwrap_or_default();
@@ -492,11 +492,11 @@ async fn limits_hold_where_there_are_controllers() {
     }
 }
 
-/// A node in a process of its own, so that it can be killed.
+/// A node that runs in its own process, so that it can be killed.
 struct Node(Child);
 
 impl Node {
-    /// Starts it with a replica.
+    /// Starts the node with a replica.
     fn start(host: &Host, kind: ContainmentKind, lifetime: Duration) -> Self {
         let mut command = Command::new(std::env::current_exe().unwrap());
         command.args(["--exact", "keeper::the_node_that_others_kill", "--nocapture"]);
@@ -505,7 +505,7 @@ impl Node {
         Self(command.spawn().unwrap())
     }
 
-    /// Kills it as a service manager does: with all that is in its cgroup, where there are any.
+    /// Kills the node as a service manager would, together with everything in its cgroup if cgroups are available.
     fn kill(mut self) {
         let group = cgroups().map(|groups| groups.join(format!("test-node-{}", self.0.id())));
         let group = group.filter(|group| fs::create_dir(group).is_ok());
@@ -521,7 +521,7 @@ impl Node {
     }
 }
 
-/// No test by itself: see [`Node`].
+/// This is not a real test. See [`Node`].
 #[tokio::test]
 async fn the_node_that_others_kill() {
     let (Some(data), Ok(spec)) = (std::env::var_os("TEST_NODE"), std::env::var("TEST_SPEC")) else { return };
@@ -531,7 +531,7 @@ async fn the_node_that_others_kill() {
     sleep(PATIENCE).await;
 }
 
-// AV-51: the node is killed and not restarted, so the keeper alone stops the replica before the lease ends.
+// AV-51: the node is killed and not restarted, so the keeper alone stops the replica before the lease expires.
 #[tokio::test]
 async fn a_replica_stops_in_time_when_its_node_is_dead() {
     for kind in kinds().await {
@@ -542,15 +542,15 @@ async fn a_replica_stops_in_time_when_its_node_is_dead() {
         node.kill();
         sleep(ms(200)).await;
         assert!(host.running().len() >= STUBBORN_PROCESSES, "the replica has stopped with its node");
-        // The keeper removes its record once it has proved that nothing is left.
+        // The keeper removes its record once it has verified that nothing is left.
         wait_until("proved gone", || !host.record_file().exists()).await;
-        // The node has taken the time a moment later than this test.
+        // The node read the clock slightly later than this test did.
         assert!(now() < until.saturating_add(ms(500)));
         host.assert_clean().await;
     }
 }
 
-// A node is stopped and started in order, as in an upgrade. Its replica is not restarted.
+// A node is stopped and then started again, as in an upgrade. Its replica is not restarted.
 #[tokio::test]
 async fn the_next_node_adopts_a_replica_that_goes_on() {
     for kind in kinds().await {
@@ -575,7 +575,7 @@ async fn the_next_node_adopts_a_replica_that_goes_on() {
 #[tokio::test]
 async fn a_replica_stops_with_its_keeper() {
     for kind in kinds().await {
-        // The node sees it.
+        // The node is running and detects the loss of the keeper.
         let host = Host::new();
         let replica = host.start(kind, PATIENCE, STUBBORN).await;
         wait_until("all run", || host.running().len() >= STUBBORN_PROCESSES).await;
@@ -585,7 +585,7 @@ async fn a_replica_stops_with_its_keeper() {
         eprintln!("{kind}: proved gone {} ms after its keeper was killed", begun.elapsed().as_millis());
         host.assert_clean().await;
 
-        // There is no node.
+        // The node is not running when the keeper dies.
         let node = Node::start(&host, kind, PATIENCE);
         wait_until("all run", || host.running().len() >= STUBBORN_PROCESSES).await;
         node.kill();
@@ -631,7 +631,7 @@ fn an_ordinary_user_can_do_the_same() {
     let place = place.unwrap();
     let [tests, program] =
         [(std::env::current_exe().unwrap(), "tests"), (paths::program().into(), "postroad")].map(|(from, name)| {
-            // A child that another test forks would inherit the open copy, which cannot run until that child's `exec`.
+            // Another test's forked child would inherit the open file, which then cannot run until that child's `exec`.
             assert!(Command::new("cp").arg("-p").arg(from).arg(place.path().join(name)).status().unwrap().success());
             place.path().join(name)
         });

@@ -1,4 +1,4 @@
-//! Large transfers between real nodes take a lane, and arrive whole although their relay is killed.
+//! Large transfers between real nodes use a lane, and arrive intact even if their relay is killed.
 
 use std::{
     io::{Read as _, Write as _},
@@ -19,14 +19,14 @@ const NAMES: [&str; 5] = ["ams-1", "fra-1", "par-1", "web-1", "db-1"];
 /// The consumer.
 const WEB: usize = 3;
 
-/// The content repeats after a prime number of bytes, so that nothing lost or repeated fits.
+/// The content repeats after a prime number of bytes, so that lost or duplicated data is always detected.
 const PART: usize = 262_139;
 
 fn part() -> Vec<u8> {
     (0..PART).map(|at| (at * 31 + at / 4_093) as u8).collect()
 }
 
-/// Reads and compares the content to its end, and returns its length.
+/// Reads the content until EOF, verifies it, and returns its length.
 fn receive(mut tcp: TcpStream) -> usize {
     let (expected, mut bytes, mut length) = (part(), vec![0; PART], 0);
     tcp.set_read_timeout(Some(PATIENCE)).unwrap();
@@ -38,7 +38,7 @@ fn receive(mut tcp: TcpStream) -> usize {
     length
 }
 
-/// Sends until it is to stop, and returns how much that was.
+/// Sends until it is told to stop, and returns the number of bytes sent.
 fn send(mut tcp: TcpStream, stop: &Receiver<()>) -> usize {
     let (part, mut length) = (part(), 0);
     tcp.set_write_timeout(Some(PATIENCE)).unwrap();
@@ -50,7 +50,7 @@ fn send(mut tcp: TcpStream, stop: &Receiver<()>) -> usize {
     length
 }
 
-// The relay of the lane is killed, and the next one is stopped.
+// The lane's relay is killed, and the next relay is stopped.
 #[test]
 fn a_large_transfer_survives_its_relays() {
     let mut hosts = Hosts::new(NAMES.len());

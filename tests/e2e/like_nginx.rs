@@ -1,4 +1,5 @@
-//! Seeded requests through nginx and through the ingress: the application and the client must see the same.
+//! Sends seeded random requests through nginx and through the ingress. The application and the client must see the same
+//! results with both.
 
 use std::{
     fmt::Write as _,
@@ -21,7 +22,8 @@ use postroad_test_support::{
 use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};
 use rustix::process::{Signal, kill_process};
 
-/// Reads a body by its length alone, as WSGI does, and writes a line for each request. The path says how it answers.
+/// An application that reads a body only by its `Content-Length`, as WSGI does, and logs a line for each request. The
+/// path determines how it responds.
 const APPLICATION: &str = r"#!/usr/bin/python3
 import os, socketserver, time, zlib
 class Application(socketserver.StreamRequestHandler):
@@ -56,7 +58,7 @@ impl Drop for Nginx {
     }
 }
 
-/// nginx with the lines that its manual gives for a proxy and for upgrades.
+/// Starts nginx with the configuration that its manual recommends for proxying and for upgrades.
 fn nginx(hosts: &Hosts, port: u16, application: u16) -> Nginx {
     let proxy = "proxy_http_version 1.1; proxy_set_header Upgrade $http_upgrade; proxy_set_header Connection $switch;";
     let site = format!("listen 127.0.0.1:{port}; location / {{ proxy_pass http://127.0.0.1:{application}; {proxy} }}");
@@ -74,7 +76,8 @@ fn nginx_with(hosts: &Hosts, servers: &str) -> Nginx {
     Nginx(command.spawn().unwrap())
 }
 
-/// The parts of a request, each with the pause before it in milliseconds, and whether it switches protocols.
+/// Generates a request. Returns its parts, each with the preceding pause in milliseconds, and whether it switches
+/// protocols.
 fn draw(seed: u64, way: &str) -> (Vec<(u64, Vec<u8>)>, bool) {
     let rng = &mut StdRng::seed_from_u64(seed);
     let (kind, speed) = (seed % 6, if rng.random_bool(0.4) { "slow" } else { "fast" });
@@ -107,14 +110,14 @@ fn draw(seed: u64, way: &str) -> (Vec<(u64, Vec<u8>)>, bool) {
     (parts, kind == 5)
 }
 
-/// The status, the application's own headers and the content.
+/// Sends a request and returns the status, the application's custom headers and the body.
 fn play(seed: u64, way: &str, port: u16) -> String {
     let (parts, switches) = draw(seed, way);
     let mut tcp = TcpStream::connect(("127.0.0.1", port)).unwrap();
     tcp.set_read_timeout(Some(PATIENCE)).unwrap();
     for (pause_ms, part) in parts {
         thread::sleep(Duration::from_millis(pause_ms));
-        // An application that has answered early takes no more, which the comparison shows.
+        // An application that has responded early accepts no more data. The comparison would reveal that.
         let _ = tcp.write_all(&part);
     }
     let mut answer = Answer::read(&mut tcp);
@@ -131,7 +134,7 @@ fn answers(port: u16) -> bool {
     curl(&[&format!("http://127.0.0.1:{port}/")]).status() == 200
 }
 
-/// `ams-1` accepts requests at the returned port, and two more relays have joined.
+/// Starts a cluster with two additional relays, in which `ams-1` accepts requests on the returned port.
 fn site() -> (Hosts, u16) {
     let (mut hosts, ingress) = (cluster(APPLICATION), free_port());
     hosts.configure(0, &format!("[workload]\nrun = 'on'\n[http]\nlisten = '127.0.0.1:{ingress}'\n"));
@@ -140,7 +143,7 @@ fn site() -> (Hosts, u16) {
     (hosts, ingress)
 }
 
-/// Returns the port of its replica.
+/// Adds the workload and returns the port of its replica.
 fn add(hosts: &Hosts, ingress: u16, flags: &str) -> u16 {
     let (port, program) = (free_port(), hosts.path("api"));
     let flags = format!("--port {port} --env PORT={port} --from ams-1=http://* --prove-after 1 {flags}");
@@ -149,7 +152,7 @@ fn add(hosts: &Hosts, ingress: u16, flags: &str) -> u16 {
     port
 }
 
-/// What the application has noted of the requests below this path.
+/// Returns the application's log lines for the requests under this path.
 fn requests(hosts: &Hosts, path: &str) -> Vec<String> {
     let all = fs::read_to_string(hosts.path("requests")).unwrap();
     all.lines().filter(|line| line.contains(path)).map(|line| line.replace(path, "/")).collect()
@@ -177,7 +180,7 @@ fn the_application_and_the_client_see_what_they_see_behind_nginx() {
     });
     assert!(wrong.is_empty(), "{wrong:#?}");
 
-    // Unlike nginx, a tunnel outlives the end of one direction, which `docker attach` needs.
+    // Unlike with nginx, a tunnel stays open after one direction is closed, which `docker attach` relies on.
     let mut tcp = TcpStream::connect(("127.0.0.1", ingress)).unwrap();
     tcp.write_all(b"POST /attach HTTP/1.1\r\nHost: a\r\nConnection: Upgrade\r\nUpgrade: tcp\r\n\r\n").unwrap();
     let mut answer = Answer::read(&mut tcp);
@@ -187,7 +190,7 @@ fn the_application_and_the_client_see_what_they_see_behind_nginx() {
     hosts.say(0, "workload stop api");
 }
 
-/// Sends a POST but for its last byte, and waits until the ingress has read most of it.
+/// Sends a POST except for its last byte, and waits until the ingress has read most of it.
 fn begin_upload(port: u16, path: &str, length: usize) -> TcpStream {
     let mut tcp = TcpStream::connect(("127.0.0.1", port)).unwrap();
     tcp.set_read_timeout(Some(PATIENCE)).unwrap();
@@ -208,11 +211,11 @@ fn a_request_goes_on_after_an_urgent_byte() {
         let mut tcp = TcpStream::connect(("127.0.0.1", port)).unwrap();
         tcp.set_read_timeout(Some(PATIENCE)).unwrap();
         tcp.set_nodelay(true).unwrap();
-        // A new connection has an event of its own, which would hide a read that waits in vain.
+        // A new connection raises its own readiness event, which would hide a stalled read.
         tcp.write_all(b"GET / HTTP/1.1\r\nHost: a\r\n\r\n").unwrap();
         Answer::read(&mut tcp);
         let socket = socket2::SockRef::from(&tcp);
-        // Both parts arrive before the ingress reads the first.
+        // Pause the worker, so that both parts arrive before the ingress reads the first one.
         kill_process(worker, Signal::STOP).unwrap();
         socket.send_out_of_band(b"GET / HTTP/1.1\r\n!").unwrap();
         socket.send(b"Host: a\r\n\r\n").unwrap();
@@ -227,7 +230,7 @@ fn a_request_goes_on_after_an_urgent_byte() {
 #[test]
 fn a_planned_stop_waits_for_open_requests_in_every_mode_and_not_for_bodies_that_are_collected() {
     let Some((hosts, ingress)) = programs::find(&["python3", "curl"]).map(|_| site()) else { return };
-    // No test waits for a drain as long as this.
+    // This drain is longer than any test waits.
     add(&hosts, ingress, "--on ams-1 --mode strict --drain 600");
     for (round, mode) in ["strict", "available"].into_iter().enumerate() {
         hosts.say(0, &format!("workload set api --mode {mode} --drain 600")).done();
@@ -242,7 +245,7 @@ fn a_planned_stop_waits_for_open_requests_in_every_mode_and_not_for_bodies_that_
     }
 
     hosts.say(0, "workload set api --request-buffer 30M").done();
-    // The node that has the next snapshot has this one too.
+    // Once the node has the next snapshot, it also has this one.
     hosts.say(0, "workload set api --env ROUND=buffered").done();
     let mut upload = begin_upload(ingress, "/collected", 20 << 20);
     hosts.say(0, "workload set api --env ROUND=last").done();

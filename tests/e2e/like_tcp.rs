@@ -1,4 +1,5 @@
-//! Seeded scripts of writes, pauses, closes and resets, over a plain connection and over each path that stands in for one.
+//! Runs seeded random scripts of writes, pauses, closes and resets over a plain TCP connection, and over each path that
+//! must behave like one.
 
 mod calls;
 
@@ -31,7 +32,7 @@ use rustix::{
 };
 use socket2::{SockRef, TcpKeepalive};
 
-/// A workload that hands each connection to the test, once its client has sent a byte. A health check sends none.
+/// A workload that passes each connection to the test once its client has sent a byte. Health checks send no bytes.
 const HANDING_OVER: &str = r"#!/usr/bin/python3
 import os, socket
 test = socket.socket(socket.AF_UNIX)
@@ -46,35 +47,36 @@ while True:
             pass
 ";
 
-/// The longest that a reader waits: the sender's socket expires after 1 s, and a keepalive follows within another. On a
-/// busy machine the reader may come first, which proves less but does not fail.
+/// The longest pause of a reader. The sender's socket expires after 1 s, and a keepalive follows within another second.
+/// On a busy machine, the reader may resume first, which weakens the test but does not fail it.
 const PAUSE_MS: u64 = 6_000;
 
-/// What a socket surely takes while its reader pauses. Beyond that, it depends on how the bytes were cut.
+/// How much a socket is guaranteed to accept while its reader is paused. Any more depends on how the data was
+/// segmented.
 const BUFFERED_BYTES: usize = 32 << 10;
 
 const SEEDS: u64 = 20;
 
-/// On a busy machine, a sender may close before a node has taken all its bytes, and that allows only a weak check. The
-/// scripts that this affects are played up to this many times.
+/// On a busy machine, a sender may close before a node has read all of its data, which only allows a weak check. The
+/// affected scripts are run up to this many times.
 const ROUNDS_MAX: usize = 4;
 
-/// How long a sender waits for its bytes to leave its socket, while the reader takes none.
+/// How long a sender waits for its data to leave its socket while the reader is not reading.
 const SEND_PATIENCE: Timespec = Timespec { tv_sec: 3, tv_nsec: 0 };
 
-/// What a sender has seen that has closed a socket with unsent bytes.
+/// The result for a sender that closed its socket with unsent data.
 const HAS_UNSENT_BYTES: Seen = (0, Err(ErrorKind::WouldBlock));
 
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum Ending {
-    /// The sender reads what the reader has sent first, writes, and closes.
+    /// The sender first reads what the reader has sent, and then writes and closes.
     Closes,
-    /// The sender closes its half, and then gets an answer.
+    /// The sender shuts down its write half and then receives a response.
     HalfCloses,
     /// The sender closes, and the reader writes a byte before each read.
     ClosesAndIsAnswered,
     Resets,
-    /// The reader uploads without end. The sender answers and closes, which its unread input makes a reset.
+    /// The reader uploads endlessly. The sender responds and closes, and its unread input turns the close into a reset.
     Refuses,
 }
 
@@ -82,17 +84,17 @@ enum Ending {
 struct Script {
     ending: Ending,
     sender_is_client: bool,
-    /// The sizes of the sender's writes, each after a pause in milliseconds.
+    /// The sender's writes, each as the preceding pause in milliseconds and the size.
     writes: Vec<(u64, usize)>,
-    /// What the reader sends, if the ending has an answer.
+    /// How many bytes the reader sends, if the ending involves a response.
     answer_bytes: usize,
     reader_pause_ms: u64,
 }
 
-/// How many bytes an end has read, and how they have ended.
+/// How many bytes an end has read, and how its stream ended.
 type Seen = (usize, Result<(), ErrorKind>);
 
-/// A path's name and address, and how its server takes the next connection, if one comes.
+/// A path's name and address, and a function that accepts the next connection at its server, if one arrives.
 type Way<'a> = (&'static str, SocketAddr, &'a dyn Fn() -> Option<TcpStream>);
 
 impl Script {
@@ -101,7 +103,8 @@ impl Script {
         let rng = &mut StdRng::seed_from_u64(seed);
         let ending = [Closes, HalfCloses, ClosesAndIsAnswered, Resets, Refuses][seed as usize % 5];
         let is_long = seed >= SEEDS / 2;
-        // The longest have the time to take a lane. Those of a reset fit into the sender's buffers.
+        // The longest streams last long enough to use a lane. Streams that end in a reset fit into the sender's
+        // buffers.
         let (count, bytes_max) = match ending {
             Closes | HalfCloses if is_long => (rng.random_range(16..48), 256 << 10),
             ClosesAndIsAnswered | Resets if is_long => (rng.random_range(4..12), 256 << 10),
@@ -120,7 +123,8 @@ impl Script {
         self.writes.iter().map(|(_, bytes)| bytes).sum()
     }
 
-    /// Whether the reader's socket is too small for the stream, so that a node must hold the rest after the close.
+    /// Returns whether the stream exceeds the reader's socket buffer, so that a node must hold the rest after the
+    /// close.
     fn tests_delivery_after_close(&self) -> bool {
         self.ending == Ending::ClosesAndIsAnswered && self.length() > BUFFERED_BYTES
     }
@@ -150,7 +154,7 @@ impl Script {
         seen
     }
 
-    /// What the reader and the sender see.
+    /// Runs the script and returns what the reader and the sender see.
     fn play(&self, [client, server]: [TcpStream; 2]) -> [Seen; 2] {
         let (sender, reader) = if self.sender_is_client { (client, server) } else { (server, client) };
         let mut writer = &reader;
@@ -158,7 +162,7 @@ impl Script {
             let sending = scope.spawn(|| self.send(sender));
             match self.ending {
                 Ending::Closes => writer.write_all(&content(self.answer_bytes)).unwrap(),
-                // An answer that reaches the sender before its close makes that a reset.
+                // A response that reached the sender before its close would turn the close into a reset.
                 Ending::ClosesAndIsAnswered => until("the close", || sending.is_finished().then_some(())),
                 _ => {}
             }
@@ -167,7 +171,7 @@ impl Script {
             thread::sleep(Duration::from_millis(self.reader_pause_ms));
             let (count, end) = read(&reader, usize::MAX, || {
                 if self.ending == Ending::ClosesAndIsAnswered {
-                    // It fails once everything has reached this socket.
+                    // The write fails once all data has reached this socket.
                     let _ = writer.write(b".");
                     thread::sleep(Duration::from_millis(5));
                 }
@@ -176,7 +180,7 @@ impl Script {
                 writer.write_all(&content(self.answer_bytes)).unwrap();
                 reader.shutdown(Shutdown::Write).unwrap();
             }
-            // A socket reports its error once, so after the upload has got it the reader finds an end of file.
+            // A socket reports its error only once, so the reader sees EOF after the upload has received the error.
             [(count, refusal.map_or(end, |error| Err(error.kind()))), sending.join().unwrap()]
         })
     }
@@ -187,8 +191,8 @@ impl Script {
         [(plain_count, plain_end), plain_sender]: [Seen; 2],
     ) -> bool {
         match self.ending {
-            // The first answer makes the sender's own kernel drop what it has not sent, on every path. How much a node has
-            // taken by then depends on the credit that the flow had earned.
+            // On every path, the first response makes the sender's own kernel discard its unsent data. How much a node
+            // has read by then depends on the credit that the flow had earned.
             Ending::ClosesAndIsAnswered if sender == HAS_UNSENT_BYTES => count >= plain_count.min(BUFFERED_BYTES),
             Ending::ClosesAndIsAnswered => (count, end) == (self.length(), Ok(())),
             Ending::Resets | Ending::Refuses => count >= plain_count.min(BUFFERED_BYTES) && end == plain_end,
@@ -197,7 +201,7 @@ impl Script {
     }
 }
 
-/// Waits until the socket has no unsent byte, and returns whether that has happened.
+/// Waits until the socket has no unsent data, and returns whether that happened in time.
 fn has_sent_everything(tcp: &TcpStream) -> bool {
     SockRef::from(tcp).set_tcp_notsent_lowat(1).unwrap();
     poll(&mut [PollFd::new(tcp, PollFlags::OUT)], Some(&SEND_PATIENCE)).unwrap() == 1
@@ -208,7 +212,7 @@ fn content(length: usize) -> Vec<u8> {
     period.repeat(length.div_ceil(251))[..length].to_vec()
 }
 
-/// Reads to the end, or until it has `enough`.
+/// Reads until EOF, or until it has read `enough` bytes.
 fn read(mut tcp: &TcpStream, enough: usize, mut before_read: impl FnMut()) -> Seen {
     let (mut got, mut buffer, mut end) = (Vec::new(), vec![0; 16 << 10], Ok(()));
     while got.len() < enough && end.is_ok() {
@@ -223,7 +227,7 @@ fn read(mut tcp: &TcpStream, enough: usize, mut before_read: impl FnMut()) -> Se
     (got.len(), end)
 }
 
-/// A client's socket and its server's, once a byte has passed each way.
+/// Returns the client's and the server's socket after one byte has been sent in each direction.
 fn connect(address: SocketAddr, accept: &dyn Fn() -> Option<TcpStream>) -> [TcpStream; 2] {
     let mut client = TcpStream::connect(address).unwrap();
     client.write_all(b"?").unwrap();
@@ -246,13 +250,13 @@ fn take_from(replica: &UnixStream) -> Option<TcpStream> {
     sockets.next().map(TcpStream::from)
 }
 
-/// A node sets the keepalives of each socket itself, so the namespace's settings cannot shorten them.
+/// A node configures keepalives on each socket, so the network namespace's settings cannot shorten them.
 fn shorten_keepalives(worker: Pid) {
     let process = pidfd_open(worker, PidfdFlags::empty()).unwrap();
     let second = Duration::from_secs(1);
     for entry in fs::read_dir(format!("/proc/{}/fd", worker.as_raw_nonzero())).unwrap() {
         let number = entry.unwrap().file_name().to_str().unwrap().parse().unwrap();
-        // The worker may have closed it meanwhile, and most are no TCP sockets.
+        // The worker may have closed the descriptor in the meantime, and most descriptors are not TCP sockets.
         if let Ok(descriptor) = pidfd_getfd(&process, number, PidfdGetfdFlags::empty())
             && SockRef::from(&descriptor).keepalive().unwrap_or(false)
         {
@@ -262,7 +266,8 @@ fn shorten_keepalives(worker: Pid) {
     }
 }
 
-/// `compare` gets the ways, the plain one first, and the processes that carry them. It returns what is wrong.
+/// `compare` receives the paths, with the plain connection first, and the processes that carry them. It returns the
+/// problems that it found.
 fn compare_ways(compare: impl FnOnce([Way<'_>; 5], [Pid; 3]) -> Vec<String>) {
     if programs::find(&["python3"]).is_none() || !namespace::enter() {
         return;
@@ -326,7 +331,7 @@ fn both_ends_see_what_they_see_over_a_plain_connection() {
 #[derive(Default)]
 struct Results {
     wrong: Vec<String>,
-    /// The ways that had to deliver a long stream after its sender had closed.
+    /// The paths that had to deliver a long stream after its sender had closed.
     delivered_after_close: BTreeSet<&'static str>,
 }
 

@@ -1,4 +1,4 @@
-//! A link is changed while it is in use, and its commands and `status` say what does not work.
+//! Changes a link while it is in use, and checks that the link commands and `status` report what is not working.
 
 use std::net::{SocketAddr, TcpListener, TcpStream};
 
@@ -23,13 +23,13 @@ fn target_problem(status: &Value) -> Option<&str> {
     problems.find(|problem| problem["code"] == "LINK_TARGET_UNREACHABLE")?["message"].as_str()
 }
 
-/// The subjects of the problems that say that a link does not listen.
+/// Returns the subjects of the problems about a link that cannot listen.
 fn listen_problems(status: &Value) -> Vec<&str> {
     let problems = status["problems"].as_array().into_iter().flatten();
     problems.filter(|it| it["code"] == "LINK_LISTEN_FAILED").filter_map(|it| it["subject"].as_str()).collect()
 }
 
-/// Repeats a command until it has this warning.
+/// Repeats a command until it prints this warning.
 #[track_caller]
 fn until_warned(hosts: &Hosts, host: usize, line: &str, warning: &str) {
     eventually(&format!("{line} warns on {}: {warning}", NAMES[host]), || {
@@ -37,7 +37,7 @@ fn until_warned(hosts: &Hosts, host: usize, line: &str, warning: &str) {
     });
 }
 
-/// Expects that the links `db` and `other` have the ids `link-1` and `link-2`.
+/// Assumes that the links `db` and `other` have the IDs `link-1` and `link-2`.
 fn check_that_a_name_is_never_taken_for_an_id(hosts: &Hosts, target: SocketAddr) {
     let add = |name: &str| {
         hosts.say(AMS, &format!("link add {name} --from web-2={} --to db-1={target}", free_address())).done();
@@ -54,7 +54,7 @@ fn check_that_a_name_is_never_taken_for_an_id(hosts: &Hosts, target: SocketAddr)
         assert!(said.contains("The link with that id is named other"), "{said}");
     }
 
-    // While a link has a name like an id, a typing error must not reach another link.
+    // While a link's name looks like an ID, a typo must not select another link.
     add("link-7");
     hosts.say(AMS, "link remove link-1").failed(3, "LINK_UNKNOWN");
     hosts.say(AMS, "link remove link-7").done();
@@ -90,7 +90,7 @@ fn a_link_is_changed_in_place_and_a_failing_target_is_named_everywhere() {
     });
     assert!(echo::works(&stays) && echo::works(&beside));
 
-    // Each circuit is explained with its own links, so that `diagnose` does not grow with links times circuits.
+    // Each circuit lists only its own links, so that the size of `diagnose` is not links times circuits.
     hosts.until(AMS, "diagnose", |all| {
         let circuits = all["explain"]["circuits"].as_array().into_iter().flatten();
         let mut circuits = circuits.filter(|circuit| circuit["node"] == "db-1").peekable();

@@ -1,4 +1,4 @@
-//! A client of the Model Context Protocol has the commands of workloads, with their fields and their refusals.
+//! A Model Context Protocol client can use the workload commands, and gets the same fields and errors.
 
 use std::{
     fs,
@@ -25,7 +25,7 @@ fn docker(operation: &str, field: &str, value: &str) -> Value {
     call(operation, "manage_docker_availability", &json!({ "operation": operation, "workload": "api", field: value }))
 }
 
-/// The answers to lines that a script pipes in.
+/// Pipes lines to the server as a script would, and returns the responses.
 fn answers(hosts: &Hosts, lines: &[String]) -> Vec<Value> {
     fs::write(hosts.path("requests"), lines.join("\n")).unwrap();
     let requests = fs::File::open(hosts.path("requests")).unwrap();
@@ -76,7 +76,7 @@ fn av38_the_commands_are_tools() {
         );
     }
 
-    // The revision without a handshake.
+    // The protocol revision that has no handshake.
     let meta = json!({
         "io.modelcontextprotocol/protocolVersion": "2026-07-28",
         "io.modelcontextprotocol/clientInfo": { "name": "test", "version": "1" },
@@ -102,7 +102,7 @@ fn av38_the_commands_are_tools() {
 #[test]
 fn a_long_command_blocks_no_ping_and_can_be_cancelled() {
     let hosts = Hosts::new(1);
-    // A node that never answers.
+    // A node that never responds.
     let socket = hosts.path("silent.sock");
     let node = UnixListener::bind(&socket).unwrap();
     let mut command = hosts.command(0, &["--node", socket.to_str().unwrap(), "workload", "mcp"]);

@@ -1,6 +1,7 @@
-//! The media balancer between relays, publishers and viewers that nobody here wrote. `scripted` has what these never do.
+//! Tests the media balancer with third-party relays, publishers and viewers. `scripted` covers behavior that those
+//! never show.
 //!
-//! With `--nocapture` each case prints its longest silence.
+//! With `--nocapture`, each case prints its longest interruption.
 
 mod scripted;
 mod support;
@@ -18,11 +19,11 @@ use rustix::process::Signal;
 
 use self::support::{MediaSite, Process, RELAYS};
 
-/// The two implementations, by their scripts.
+/// The two implementations, identified by the names of their scripts.
 const MOQ_NET: &str = "moq_net";
 const AIOMOQT: &str = "aio_moqt";
 
-/// Publisher, viewer, draft, and the scheme of their URL: raw QUIC or WebTransport.
+/// The publisher, the viewer, the draft, and their URL scheme, which selects raw QUIC or WebTransport.
 type Clients = (&'static str, &'static str, u8, &'static str);
 
 const CLIENTS: [Clients; 4] = [
@@ -55,7 +56,8 @@ fn is_watched_at(report: &BalancerReport, relay: usize) -> bool {
     report.namespaces.iter().any(|it| it.relay.as_str() == RELAYS[relay] && it.viewers == 1 && it.bytes > 0)
 }
 
-/// Takes its relay from a viewer, who has to go on at the other one. Returns how many objects were lost.
+/// Takes away a viewer's relay, so that the viewer has to continue on the other relay. Returns the number of lost
+/// objects.
 fn lose_relay(site: &MediaSite, viewer: &Process, take: impl FnOnce()) -> usize {
     viewer.watch();
     site.until(|report| is_watched_at(report, 0));
@@ -91,7 +93,7 @@ fn matrix(stack: &str, signal: Signal) {
 }
 
 // CA-11
-// CA-14 takes two tests: one foreign relay (here); the other.
+// CA-14 takes two tests: one third-party relay (here); the other.
 #[test]
 fn an_event_outlives_a_relay_of_moq_net() {
     matrix(MOQ_NET, Signal::KILL);
@@ -108,7 +110,7 @@ fn an_event_leaves_a_relay_that_goes_away() {
     matrix(AIOMOQT, Signal::USR2);
 }
 
-// A viewer of aiomoqt sends nothing while it gets nothing, and would wait for 20 s.
+// An aiomoqt viewer sends nothing while it receives nothing, so it would wait for 20 s without the reset.
 #[test]
 fn viewers_of_a_killed_balancer_are_reset_by_the_next_one() {
     let Some(_) = media_peers::python() else { return };
@@ -153,7 +155,7 @@ fn no_object_is_lost_between_meshed_relays() {
     }
 }
 
-// This relay would announce each of them to everybody, and have no stream left to subscribe with.
+// This relay would announce every event to everyone, and would have no stream left for subscribing.
 #[test]
 fn an_event_is_found_among_hundreds() {
     let Some(_) = media_peers::python() else { return };
@@ -202,7 +204,7 @@ fn clients_are_redirected_to_the_relay_of_their_namespace() {
 }
 
 // CA-5
-// CA-13 takes three tests: a stale table (here); no relay; a relay's refusal.
+// CA-13 takes three tests: a stale table (here); no relay; a rejection by the relay.
 #[test]
 fn a_balancer_without_its_control_plane_refuses_new_viewers_and_keeps_the_others() {
     let Some(_) = media_peers::python() else { return };
@@ -228,7 +230,7 @@ fn a_balancer_without_its_control_plane_refuses_new_viewers_and_keeps_the_others
     site.hosts.until(1, "status", |status| status["media"]["unavailable"].is_string());
     let late = [AIOMOQT, MOQ_NET].map(|stack| client(stack, "view", "moqt", port));
     late[0].wait_for("ended: 0 stale configuration");
-    // This one drops the words.
+    // This client discards the error text.
     late[1].wait_for("remote error: code=0");
     relays[0].signal(Signal::KILL);
     viewer.watch();

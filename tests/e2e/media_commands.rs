@@ -1,4 +1,4 @@
-//! The table of a media balancer without a cluster. `tests/capabilities/media.rs` has the commands in a cluster.
+//! Tests the table of a standalone media balancer. `tests/capabilities/media.rs` tests the commands in a cluster.
 
 mod table;
 

@@ -1,5 +1,5 @@
-//! With no setting, all that nodes send fits a hop with an MTU of 1,280: sessions, circuits, probes, lanes, and packets
-//! over TCP.
+//! With default settings, everything that nodes send fits through a hop with an MTU of 1,280: sessions, circuits,
+//! probes, lanes, and packets over TCP.
 
 use postroad_test_support::narrow::{NarrowFleet, Path, WEB};
 

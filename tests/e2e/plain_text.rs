@@ -1,4 +1,5 @@
-//! Text from programs and file names keeps its tabs, loses its colours whole, and controls no terminal.
+//! In text from programs and file names, tabs are preserved, colour sequences are removed entirely, and nothing can
+//! control the terminal.
 
 use std::{fs, process::Command};
 

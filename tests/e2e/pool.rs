@@ -1,4 +1,4 @@
-//! The commands of the relay pool on real nodes: `explain`, `relay test`, `diagnose`, and a relay's life.
+//! Tests the relay pool commands on real nodes: `explain`, `relay test`, `diagnose`, and the lifecycle of a relay.
 
 use std::{
     fs,
@@ -27,12 +27,12 @@ fn rows(list: &Value) -> impl Iterator<Item = &Value> {
     list.as_array().into_iter().flatten()
 }
 
-/// What a command prints for people.
+/// Returns a command's human-readable output.
 fn text(hosts: &Hosts, host: usize, arguments: &[&str]) -> String {
     String::from_utf8(hosts.command(host, arguments).output().unwrap().stdout).unwrap()
 }
 
-/// A control node, the relays `fra-1` (protected) and `par-1`, and a link from `web-1` to the control node.
+/// Starts a control node, the relays `fra-1` (protected) and `par-1`, and a link from `web-1` to the control node.
 fn pool(console: &str) -> (Hosts, TcpStream) {
     let mut hosts = Hosts::new(4);
     hosts.configure(AMS, &format!("[console]\nlisten = \"{console}\"\nact = \"on\"\n"));
@@ -57,7 +57,7 @@ fn pool(console: &str) -> (Hosts, TcpStream) {
     (hosts, flow.unwrap())
 }
 
-// The relays were started after their join without token, seed, fingerprint or advertised address.
+// After joining, the relays were started without a token, seed, fingerprint or advertised address.
 fn joined_once(hosts: &Hosts) {
     let shown = hosts.until(AMS, "relay show fra-1", |shown| shown["relay"]["state"] == "ready");
     assert_eq!(shown["relay"]["address"], hosts.address(FRA));
@@ -79,7 +79,7 @@ fn explain(hosts: &Hosts) {
 }
 
 fn headroom(hosts: &Hosts) {
-    // A relay counts as unreachable until the reports from before its start are replaced.
+    // A relay counts as unreachable until the reports from before its start have been replaced.
     let test = hosts.until(WEB, "relay test --from web-1 --bandwidth 1000", |test| {
         test["passed"] == true && test["largest_spread"] == 3
     });
@@ -87,7 +87,7 @@ fn headroom(hosts: &Hosts) {
     assert!(rows(&test["relays"]).all(|relay| relay["headroom_percent"].as_i64() > Some(50)), "{test}");
 }
 
-// `par-1` has no file descriptors left, so it refuses the load that the other relays forward.
+// `par-1` has run out of file descriptors, so it rejects the load that the other relays forward.
 fn load(hosts: &Hosts) {
     hosts.say(AMS, "relay test --load").failed(2, "USAGE");
     eventually("a node without a link gives no verdict", || {

@@ -1,4 +1,4 @@
-//! The real ports on the loopback and on a real disk: what the simulated ones imitate.
+//! Tests the real ports on loopback and on a real disk. The simulated ports imitate this behavior.
 
 use std::{
     future::poll_fn,
@@ -27,7 +27,7 @@ use postroad_transport::network::{Network, TcpStream, UdpSocket};
 use quinn_udp::{RecvMeta, Transmit};
 
 const LOOPBACK: &str = "127.0.0.1:0";
-/// Not measured: only ends the wait if the test fails.
+/// This is not a measured bound. It only ends the wait if the test fails.
 const PATIENCE: Duration = Duration::from_secs(20);
 
 async fn soon<T>(future: impl Future<Output = T>) -> T {
@@ -39,7 +39,7 @@ async fn soon<T>(future: impl Future<Output = T>) -> T {
 #[tokio::test]
 async fn sleepers_wake_in_the_order_of_their_deadlines() {
     let clock = BootClock::start().unwrap();
-    // A deadline that passes before its task has first run would wake in the order of the tasks.
+    // If the deadlines passed before their tasks first ran, the tasks would wake in spawn order.
     let start = clock.now().saturating_add(Duration::from_secs(1));
     let woken = Arc::new(Mutex::new(Vec::new()));
     let mut tasks = Vec::new();
@@ -56,7 +56,7 @@ async fn sleepers_wake_in_the_order_of_their_deadlines() {
         soon(task).await.unwrap();
     }
     assert_eq!(*woken.lock().unwrap(), [0, 20, 40, 60]);
-    // A deadline that has passed wakes too.
+    // A deadline in the past also wakes its sleeper.
     soon(clock.sleep_until(start)).await;
 }
 
@@ -66,7 +66,7 @@ async fn an_earlier_timer_and_a_dropped_one_do_not_disturb_the_others() {
     let far = clock.sleep_until(MonotonicTime::NEVER);
     let mut late = tokio::spawn(clock.sleep_until(clock.now().saturating_add(Duration::from_hours(1))));
     assert!(tokio::time::timeout(Duration::from_millis(20), &mut late).await.is_err());
-    // The timerfd is now set to an hour from here; this one must come first all the same.
+    // The timerfd is now set to fire in an hour, but this timer must still fire first.
     soon(clock.sleep_until(clock.now().saturating_add(Duration::from_millis(5)))).await;
     let mut dropped = clock.sleep_until(clock.now().saturating_add(Duration::from_secs(1)));
     assert!(futures_poll(&mut dropped).is_pending());
@@ -131,7 +131,7 @@ fn a_second_handle_is_refused_by_name_of_the_first_until_that_one_ends() {
 fn a_second_process_is_refused() {
     const DIRECTORY: &str = "POSTROAD_TEST_DIRECTORY";
     if let Some(path) = std::env::var_os(DIRECTORY) {
-        // This is the second process: the same test, started by the first.
+        // This branch is the second process, which is the same test started by the first process.
         let refused = DataDirectory::open(path.as_ref()).unwrap_err();
         println!("second process: {refused}");
         return;
@@ -149,7 +149,7 @@ fn files_that_others_can_read_are_refused_with_a_hint() {
     let path = place.path().join("data");
     std::fs::create_dir(&path).unwrap();
     std::fs::set_permissions(&path, std::fs::Permissions::from_mode(0o755)).unwrap();
-    // An empty directory held no secret yet, so it is just closed.
+    // An empty directory has not held any secrets yet, so its permissions are simply tightened.
     drop(DataDirectory::open(&path).unwrap());
     assert_eq!(std::fs::metadata(&path).unwrap().permissions().mode() & 0o777, 0o700);
 
@@ -171,7 +171,7 @@ fn files_that_others_can_read_are_refused_with_a_hint() {
 #[test]
 fn a_directory_of_another_user_is_refused() {
     let place = tempfile::tempdir().unwrap();
-    // Only root can give a directory away; for any other user the root directory is one.
+    // Only root can change a directory's owner. For other users, `/` serves as a directory with a different owner.
     let root = std::os::unix::fs::chown(place.path(), Some(65_534), None).is_ok();
     let path = if root { place.path() } else { std::path::Path::new("/") };
     let refused = DataDirectory::open(path).unwrap_err();
@@ -192,7 +192,7 @@ async fn send(socket: &dyn UdpSocket, transmit: &Transmit<'_>) -> io::Result<()>
     }
 }
 
-/// The datagrams that came, until there are `count`.
+/// Receives datagrams until there are `count` of them.
 async fn receive(socket: &dyn UdpSocket, count: usize) -> Vec<Vec<u8>> {
     let mut datagrams = Vec::new();
     let mut buffer = vec![0; 65_536];
@@ -212,7 +212,7 @@ async fn one_large_send_arrives_as_its_segments() {
     let from = network.udp_bind(LOOPBACK.parse().unwrap()).unwrap();
     let to = network.udp_bind(LOOPBACK.parse().unwrap()).unwrap();
     let destination = to.local_address().unwrap();
-    // 70 segments of 1,200 bytes are 84,000: more than a UDP packet holds and more than GSO takes at once.
+    // 70 segments of 1,200 bytes are 84,000 bytes, more than fits in a UDP packet or in one GSO call.
     let contents: Vec<u8> = (0..70_u8).flat_map(|number| vec![number; 1_200]).chain([70; 17]).collect();
     let transmit = Transmit { destination, ecn: None, contents: &contents, segment_size: Some(1_200), src_ip: None };
     soon(send(&*from, &transmit)).await.unwrap();
@@ -222,10 +222,10 @@ async fn one_large_send_arrives_as_its_segments() {
     assert!(from.send_segments_max() >= 1);
 }
 
-// Fewer datagrams than there was room for mean that the socket is empty: it is not read again before it wakes.
+// A batch that is not full means that the socket is empty, so it is not read again until it signals readiness.
 #[tokio::test]
 async fn what_comes_after_a_socket_was_emptied_is_received() {
-    // So few that the smallest buffer holds all of them.
+    // Few enough that even the smallest socket buffer holds all of them.
     const DATAGRAMS: u32 = 250;
     let to = SystemNetwork::default().udp_bind(LOOPBACK.parse().unwrap()).unwrap();
     let destination = to.local_address().unwrap();
@@ -233,7 +233,7 @@ async fn what_comes_after_a_socket_was_emptied_is_received() {
         let socket = std::net::UdpSocket::bind(LOOPBACK).unwrap();
         for number in 0..DATAGRAMS {
             socket.send_to(&number.to_be_bytes(), destination).unwrap();
-            // The receiver sometimes sleeps before the next, and sometimes not.
+            // Vary whether the receiver goes to sleep before the next datagram.
             if number % 3 == 0 {
                 thread::sleep(Duration::from_micros(u64::from(number % 90)));
             }
@@ -248,7 +248,7 @@ async fn what_comes_after_a_socket_was_emptied_is_received() {
         }));
         let count = count.await.unwrap();
         for (buffer, meta) in room.iter().zip(&meta).take(count) {
-            // The system may have put several into one buffer.
+            // The kernel may have coalesced several datagrams into one buffer.
             let datagrams = buffer[..meta.len].chunks(meta.stride.max(1));
             numbers.extend(datagrams.map(|datagram| u32::from_be_bytes(datagram.try_into().unwrap())));
         }
@@ -271,7 +271,7 @@ async fn a_packet_that_no_kernel_takes_is_refused_before_it() {
     assert_eq!(socket.send_segments_max(), segments, "the refusal did not cost the segmentation offload");
 }
 
-/// What ICMP errors quote from now on.
+/// Returns a channel with the payloads that future ICMP errors quote.
 async fn watch_refused(socket: &dyn UdpSocket) -> tokio::sync::mpsc::Receiver<Vec<u8>> {
     let (sender, receiver) = tokio::sync::mpsc::channel(2);
     tokio::spawn(socket.watch_refused(Box::new(move |quoted| sender.try_send(quoted.to_vec()).unwrap())));
@@ -302,7 +302,7 @@ async fn a_closed_port_is_reported_and_costs_no_other_packet() {
             assert_ne!(host, LOOPBACK);
             return skip::note("this host has no IPv6");
         };
-        // A connected socket keeps its port, and is closed to everybody else.
+        // A connected socket keeps its port, but appears closed to all other senders.
         let closed = std::net::UdpSocket::bind(host).unwrap();
         closed.connect(open.local_addr().unwrap()).unwrap();
         let socket = SystemNetwork::default().udp_bind(local.parse().unwrap()).unwrap();
@@ -332,7 +332,7 @@ async fn every_waiting_writer_is_woken() {
     let network = SystemNetwork::default();
     let socket = network.udp_bind(LOOPBACK.parse().unwrap()).unwrap();
     let waiting: Vec<_> = (0..3).map(|_| Arc::new(Count(AtomicUsize::new(0)))).collect();
-    // Before the runtime has polled the socket for the first time, no task may write.
+    // No task may write until the runtime has polled the socket for the first time.
     for count in &waiting {
         let waker = Waker::from(Arc::clone(count));
         assert!(socket.poll_writable(&mut Context::from_waker(&waker)).is_pending());
@@ -343,7 +343,7 @@ async fn every_waiting_writer_is_woken() {
 
 // ---- TCP ----
 
-/// A connection of ours to a plain socket of the standard library.
+/// Returns a connection between our socket and a plain standard library socket.
 async fn pair() -> (TcpStream, std::net::TcpStream) {
     let listener = std::net::TcpListener::bind(LOOPBACK).unwrap();
     let ours = soon(SystemNetwork::default().tcp_connect(listener.local_addr().unwrap())).await.unwrap();
@@ -447,7 +447,7 @@ async fn the_end_of_the_peer_alone_is_not_a_close() {
     peer.shutdown(std::net::Shutdown::Write).unwrap();
     assert!(soon(read(&mut ours)).await.unwrap().is_empty());
     assert!(!closed_now(&mut ours));
-    // The same peer then resets, which is detected although the end of file was read before.
+    // The same peer then resets the connection, which is detected even though EOF has already been read.
     reset(peer);
     soon(poll_fn(|context| ours.write.poll_closed(context))).await;
     assert!(closed_now(&mut ours), "it stays closed when asked again");

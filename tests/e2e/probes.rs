@@ -1,5 +1,5 @@
-//! Probes of small servers of every protocol and of real databases, made as clients would: what each says of a server
-//! that is healthy, and of each way to be unhealthy.
+//! Probes small servers of every protocol and real databases, in the same way that clients connect. Checks what each
+//! probe reports for a healthy server and for each kind of failure.
 
 use std::{
     fs,
@@ -36,10 +36,10 @@ use tokio_rustls::{
     rustls::{HandshakeKind, ServerConfig, crypto::ring::default_provider, pki_types::PrivateKeyDer},
 };
 
-/// How long a probe may take here; on a loaded machine too, a good one is done by then.
+/// The probe timeout. A successful probe finishes in this time even on a loaded machine.
 const WITHIN: Duration = Duration::from_secs(3);
 
-/// What is said of a server that stays silent for that time.
+/// The error for a server that does not respond in that time.
 const SILENCE: &str = "no answer in time";
 
 type Outcome = Result<ProbeSuccess, (ProbeStep, String)>;
@@ -48,7 +48,7 @@ async fn probe(address: &(impl ToString + ?Sized), probe: ProbeSpec) -> Outcome 
     probe_from(&SystemServerProbes::default(), address, probe).await
 }
 
-/// The same by a node that remembers its earlier probes.
+/// Like `probe`, but from a node that remembers its earlier probes.
 async fn probe_from(node: &SystemServerProbes, address: &(impl ToString + ?Sized), probe: ProbeSpec) -> Outcome {
     let target =
         Target { changed: Version::default(), address: address.to_string(), probe, is_own: false, front: None };
@@ -69,7 +69,7 @@ fn failed(step: ProbeStep, detail: &str) -> Outcome {
     Err((step, detail.to_owned()))
 }
 
-/// A server that accepts connections and says nothing, for as long as this is kept.
+/// Starts a server that accepts connections but never responds, for as long as the listener is kept.
 async fn silent() -> (TcpListener, SocketAddr) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
@@ -80,11 +80,11 @@ async fn silent() -> (TcpListener, SocketAddr) {
 async fn a_server_that_accepts_is_reached_over_tcp() {
     let (listener, address) = silent().await;
     assert_eq!(steps(probe(&address, by(Protocol::Tcp)).await), [ProbeStep::Name, ProbeStep::Connect]);
-    // The name may have an address of IPv6 too, where nobody listens.
+    // The name may also resolve to an IPv6 address on which nothing listens.
     let named = format!("localhost:{}", address.port());
     assert_eq!(steps(probe(&named, by(Protocol::Tcp)).await), [ProbeStep::Name, ProbeStep::Connect]);
     drop(listener);
-    // A process that another test is just starting may still hold that listener.
+    // A process that another test is currently spawning may still hold that listener.
     let address = ports::free_address();
     assert_eq!(probe(&address, by(Protocol::Tcp)).await, failed(ProbeStep::Connect, "connection refused"));
     let (step, why) = probe("none.invalid:443", by(Protocol::Tcp)).await.unwrap_err();
@@ -103,15 +103,15 @@ async fn a_silent_server_fails_at_the_step_that_it_does_not_answer() {
     }
 }
 
-/// Reads a request and gives an answer, and returns the request.
+/// Reads a request, sends `response`, and returns the request.
 async fn answer(mut stream: impl AsyncRead + AsyncWrite + Unpin, response: &str) -> String {
     let mut request = Vec::new();
     while !request.ends_with(b"\r\n\r\n") {
-        // Some clients only shake hands.
+        // Some clients only perform the handshake.
         let Ok(byte) = stream.read_u8().await else { break };
         request.push(byte);
     }
-    // Others have read enough before the end.
+    // Other clients disconnect before the end of the response.
     let _ = stream.write_all(response.as_bytes()).await;
     let _ = stream.shutdown().await;
     String::from_utf8(request).unwrap()
@@ -153,8 +153,8 @@ async fn an_answer_over_http_is_checked() {
     assert!(request.contains("user-agent: postroad/"), "{request}");
 }
 
-/// Runs a test again in a process of its own, whose trust store is a file that the test writes: the environment of a
-/// running process cannot be changed. In that process it returns the file.
+/// Reruns the test in a separate process whose trust store is a file that the test writes. This is needed because the
+/// environment of a running process cannot be changed. In the child process, it returns the file's path.
 fn own_trust_store() -> Option<PathBuf> {
     const MARK: &str = "POSTROAD_TEST_HAS_TRUST_STORE";
     if std::env::var_os(MARK).is_some() {
@@ -181,7 +181,7 @@ fn trust(authority: &Authority, file: &Path) {
     fs::write(file, format!("-----BEGIN CERTIFICATE-----\n{base64}\n-----END CERTIFICATE-----\n")).unwrap();
 }
 
-/// A server's configuration with a certificate for `name` that ends in so many days.
+/// Returns a server configuration with a certificate for `name` that expires in `days` days.
 fn certified(authority: &Authority, name: &str, days: i64, protocol: &str) -> ServerConfig {
     let key = KeyPair::generate().unwrap();
     let mut params = CertificateParams::new(vec![name.to_owned()]).unwrap();
@@ -196,12 +196,12 @@ fn certified(authority: &Authority, name: &str, days: i64, protocol: &str) -> Se
     config
 }
 
-/// Starts a server over TLS that answers each request with an empty page.
+/// Starts a TLS server that responds to each request with an empty page.
 async fn web_server(config: ServerConfig) -> SocketAddr {
     counting_web_server(config, Arc::default()).await
 }
 
-/// The same, which counts the whole handshakes and those that resumed a session.
+/// Like `web_server`, but also counts full and resumed handshakes.
 async fn counting_web_server(config: ServerConfig, handshakes: Arc<[AtomicUsize; 2]>) -> SocketAddr {
     let (listener, address) = silent().await;
     let acceptor = TlsAcceptor::from(Arc::new(config));
@@ -219,7 +219,7 @@ async fn counting_web_server(config: ServerConfig, handshakes: Arc<[AtomicUsize;
     address
 }
 
-/// Starts a server that accepts connections over QUIC.
+/// Starts a server that accepts QUIC connections.
 fn quic_server(config: ServerConfig) -> SocketAddr {
     let crypto = quinn::crypto::rustls::QuicServerConfig::try_from(config).unwrap();
     let config = quinn::ServerConfig::with_crypto(Arc::new(crypto));
@@ -282,7 +282,7 @@ async fn certificates_are_checked_against_the_hosts_trust_store() {
     assert_eq!(probe(&address, by(Protocol::Quic)).await, failed(ProbeStep::Handshake, SILENCE));
 }
 
-// At 200 servers, whole handshakes alone would be some 3 KB/s for each.
+// With 200 servers, full handshakes alone would cost each about 3 KB/s.
 #[tokio::test(flavor = "multi_thread")]
 async fn most_probes_resume_the_last_session() {
     const NAME: &str = "shop.example";
@@ -299,13 +299,14 @@ async fn most_probes_resume_the_last_session() {
         for _ in 0..20 {
             let success = server_probes.probe(target.clone(), WITHIN).await.unwrap();
             assert!(success.certificate_ends.is_some());
-            // Tickets come after the handshake.
+            // Session tickets arrive after the handshake.
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
         [0, 1].map(|kind: usize| handshakes[kind].load(Ordering::SeqCst))
     };
     for protocol in [Protocol::Tls, Protocol::Https] {
-        // A probe waits for tickets only as long as its handshake took, so a busy machine may cost it a whole handshake.
+        // A probe only waits for tickets for as long as its handshake took, so a busy machine may cause an extra full
+        // handshake.
         let deadline = Instant::now() + PATIENCE;
         loop {
             let [whole, resumed] = count(protocol).await;
@@ -326,11 +327,11 @@ async fn a_real_postgresql_logs_hardly_any_probe_and_fails_while_it_rejects_sess
         let outcome = probe(&format!("127.0.0.1:{}", cluster.port(0)), by(Protocol::Postgres)).await;
         assert_eq!(steps(outcome), [ProbeStep::Name, ProbeStep::Connect, ProbeStep::Answer]);
     }
-    // A query that is answered was begun after the probes had been closed.
+    // This query starts after the probes have disconnected, so the server has seen them by the time it responds.
     cluster.ask(0, "SELECT pg_sleep(0.5)");
     assert_eq!(log(), before);
 
-    // Without a password, a role that does not exist is refused, and that is logged.
+    // Without password authentication, a role that does not exist is rejected, and the rejection is logged.
     let (node, address) = (SystemServerProbes::default(), format!("127.0.0.1:{}", cluster.port(0)));
     fs::write(cluster.data(0).join("pg_hba.conf"), "host all all all trust\n").unwrap();
     cluster.ask(0, "SELECT pg_reload_conf(), pg_sleep(0.5)");
@@ -375,7 +376,7 @@ async fn a_real_mariadb_sees_few_logins_and_only_complete_ones() {
         let outcome = probe(&address, by(Protocol::Mysql)).await;
         assert_eq!(steps(outcome), [ProbeStep::Name, ProbeStep::Connect, ProbeStep::Answer]);
     }
-    // The server has the last word only in a complete login.
+    // The server only gets to send its rejection if the probe completes the login.
     let log = fs::read_to_string(cluster.path("0.log")).unwrap();
     assert_eq!(log.matches("Access denied for user 'postroad'").count(), 2, "{log}");
 
@@ -390,11 +391,11 @@ async fn a_real_mariadb_sees_few_logins_and_only_complete_ones() {
         for _ in 0..30 {
             probe_from(&node, &address, by(Protocol::Mysql)).await.unwrap();
         }
-        // A connection that the server had seen would have reached it by then.
+        // By the end of this query, any connection that the server saw has appeared in its log.
         cluster.ask(0, "SELECT SLEEP(0.5)");
         let new = lines().split_off(before);
         let denied = new.matches("Access denied").count();
-        // A probe that a loaded machine delays becomes a login.
+        // A probe that is delayed on a loaded machine turns into a login.
         assert!(if has_password { (3..10).contains(&denied) } else { denied == 0 }, "{new}");
         assert_eq!((new.lines().count(), aborted() - aborted_before), (denied, denied), "{new}");
     }

@@ -1,5 +1,5 @@
-//! The way out of each refusal, walked once: the refused command, exactly what its hint advises, and the same command
-//! again, which must succeed now.
+//! Verifies that the hint of each error resolves it. Each case runs the rejected command, does exactly what the hint
+//! advises, and then runs the command again, which must now succeed.
 
 mod cases;
 mod not_walked;
@@ -24,27 +24,27 @@ use serde_json::Value;
 use cases::{CONTROLS, Case, FLEET, NODES, WayOut};
 use not_walked::NOT_WALKED;
 
-/// More than the names in either table.
+/// More than the number of names in either table.
 const HOSTS: usize = 24;
 
-/// Somebody who runs the lines of the table, and does what hints say.
+/// Runs the lines of the table and follows the hints, as an operator would.
 struct Operator {
     hosts: Hosts,
     /// The names of the hosts, in the order in which they were first used.
     names: Vec<String>,
-    /// The last token that `token create` made.
+    /// The last token that `token create` created.
     token: Value,
 }
 
 impl Operator {
-    /// With a cluster of one control node, ams-1.
+    /// Starts a cluster with one control node, ams-1.
     fn new() -> Self {
         let mut hosts = Hosts::new(HOSTS);
         hosts.init_cluster();
         Self { hosts, names: vec!["ams-1".to_owned()], token: Value::Null }
     }
 
-    /// The host of a line, and its command with everything filled in.
+    /// Returns the host of a line, and its command with all placeholders filled in.
     fn read(&mut self, line: &str) -> (usize, String) {
         let (name, command) = line.split_once(": ").unwrap_or_else(|| panic!("{line:?} names no host"));
         let host = self.names.iter().position(|known| known == name).unwrap_or_else(|| {
@@ -100,7 +100,7 @@ impl Operator {
         }
     }
 
-    /// Runs the refused command again. A node that was started may need some seconds until it counts.
+    /// Runs the rejected command again. A node that was just started may need a few seconds before it counts.
     #[track_caller]
     fn run_again(&mut self, case: &Case) {
         if case.refused.ends_with(": node") {
@@ -163,7 +163,7 @@ impl Operator {
 }
 
 impl Case {
-    /// The command of the hint that begins as the line does, on the line's host.
+    /// Finds the command in the hint that starts like `line`, and prefixes it with the line's host.
     #[track_caller]
     fn command(&self, hint: &str, line: &str) -> String {
         let (host, beginning) = line.split_once(": ").unwrap();
@@ -177,7 +177,7 @@ impl Case {
     }
 }
 
-/// A line with a flag and its value, in place of the one that it had.
+/// Returns the line with a flag and its value, replacing any existing value of that flag.
 fn with_flag(line: &str, flag: &str) -> String {
     let name = flag.split(' ').next().unwrap_or_default();
     let Some((before, after)) = line.split_once(&format!(" {name} ")) else { return format!("{line} {flag}") };
@@ -204,7 +204,7 @@ fn what_a_refusal_about_control_nodes_advises_helps() {
     }
 }
 
-/// The codes in the program's own refusals, as `Failure::refused("NOT_JOINED", …)`.
+/// Returns the error codes that the binary itself uses for rejections, as in `Failure::refused("NOT_JOINED", …)`.
 fn codes_of_the_program() -> BTreeSet<String> {
     let sources = source::all(Path::new(env!("CARGO_MANIFEST_DIR")));
     let mut found = BTreeSet::new();

@@ -1,4 +1,4 @@
-//! Who may take a relay out of service, and who sees the figures of all relays.
+//! Tests who may take a relay out of service, and who can see the statistics of all relays.
 
 use std::{
     fs::{self, Permissions},
@@ -22,7 +22,7 @@ const FRA: usize = 1;
 
 const NOBODY: u32 = 65_534;
 
-/// A control node whose console acts, and the relay `fra-1`.
+/// Starts a control node whose console allows actions, and the relay `fra-1`.
 fn pool() -> (Hosts, String) {
     let (mut hosts, console) = (Hosts::new(2), free_address());
     hosts.configure(AMS, &format!("[console]\nlisten = \"{console}\"\nact = \"on\"\n"));
@@ -34,7 +34,8 @@ fn pool() -> (Hosts, String) {
     (hosts, format!("http://{console}"))
 }
 
-/// The socket keeps other users out by itself, as it must where `api.socket` is in a directory that is open to them.
+/// The socket's own permissions keep other users out. This is required if `api.socket` is in a directory that they can
+/// access.
 fn assert_socket_is_the_owners(hosts: &Hosts) {
     let socket = hosts.path("data-0/api.sock");
     assert_eq!(fs::metadata(&socket).unwrap().permissions().mode() & 0o777, 0o600);
@@ -52,7 +53,7 @@ fn assert_socket_is_the_owners(hosts: &Hosts) {
     }
 }
 
-// The permission is the API's socket on a control node, or a console's token with the role `act`.
+// Permission comes from access to a control node's API socket, or from a console token with the role `act`.
 #[test]
 fn only_an_administrator_drains_resumes_or_disconnects_a_relay() {
     let (hosts, console) = pool();

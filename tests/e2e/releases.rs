@@ -1,4 +1,4 @@
-//! Signed releases: their keys and signatures, and what one node does with an archive.
+//! Tests signed releases: their keys and signatures, and how one node handles an archive.
 
 mod signing;
 mod store;

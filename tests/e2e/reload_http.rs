@@ -1,4 +1,4 @@
-//! What clients of a workload notice when the node that accepts them is reloaded, or the node of the replica.
+//! Tests what a workload's clients notice when the ingress node or the replica's node is reloaded.
 
 use std::{
     fs::{self, Permissions},
@@ -20,7 +20,7 @@ use postroad_test_support::{
     workloads::{cluster, join_relays},
 };
 
-/// `/held/NAME` is answered once the file NAME exists. A WebSocket gets each line back in a frame.
+/// A server that responds to `/held/NAME` once the file NAME exists. Over a WebSocket, it echoes each line in a frame.
 const SERVER: &str = r"#!/usr/bin/python3
 import http.server, os, time
 BORN = time.time_ns() % 10**10
@@ -49,7 +49,7 @@ class Server(http.server.ThreadingHTTPServer):
 Server(('127.0.0.1', int(os.environ['PORT'])), Replica).serve_forever()
 ";
 
-/// The node that accepts requests, and the node of the replica.
+/// The ingress node and the replica's node.
 const INGRESS: usize = 0;
 const REPLICA: usize = 1;
 
@@ -62,7 +62,7 @@ impl Connection {
         Self(BufReader::new(tcp))
     }
 
-    /// Sends a request, and returns the head of its answer in lower case.
+    /// Sends a request and returns the response head in lower case.
     #[track_caller]
     fn request(&mut self, line: &str, headers: &str) -> String {
         self.0.get_mut().write_all(format!("{line} HTTP/1.1\r\nHost: a\r\n{headers}\r\n").as_bytes()).unwrap();
@@ -73,7 +73,7 @@ impl Connection {
         head.to_lowercase()
     }
 
-    /// When the replica that answers was started.
+    /// Sends a POST and returns the start time of the replica that responds.
     #[track_caller]
     fn post(&mut self) -> Vec<u8> {
         let head = self.request("POST /", "Content-Length: 0\r\n");
@@ -148,7 +148,7 @@ impl ReloadedSite {
         Self { hosts, http, https, local, console, dns }
     }
 
-    /// Starts a POST over HTTP/1.1 and one over HTTP/2, and waits until the replica works on both.
+    /// Starts one POST over HTTP/1.1 and one over HTTP/2, and waits until the replica is processing both.
     fn hold(&self, name: &str) -> [(String, Child); 2] {
         [("1.1", "http", self.http), ("2", "https", self.https)].map(|(version, scheme, port)| {
             let (name, mut curl) = (format!("{name}-{version}"), Command::new("curl"));
@@ -181,7 +181,7 @@ fn requests_finish_and_streams_close_in_order_through_reloads() {
     let mut local = Connection::open(site.local);
     let replica = local.post();
 
-    // The replica's node: everything goes on, also the connection whose two sockets are both on that node.
+    // Reload the replica's node. All connections survive, including the one whose two sockets are both on that node.
     let held = site.hold("first");
     let reloaded = site.hosts.say(REPLICA, "node reload").done();
     assert_eq!(reloaded["reset"], 0, "{reloaded}");
@@ -189,7 +189,7 @@ fn requests_finish_and_streams_close_in_order_through_reloads() {
     socket.echoes();
     assert_eq!(local.post(), replica);
 
-    // The ingress.
+    // Reload the ingress.
     let (held, mut idle, is_over) = (site.hold("second"), Connection::open(site.http), AtomicBool::new(false));
     idle.post();
     let reloading = site.hosts.begin(INGRESS, "node reload");
@@ -216,7 +216,7 @@ fn requests_finish_and_streams_close_in_order_through_reloads() {
     });
     assert_eq!(Connection::open(site.http).post(), replica);
 
-    // A connection that was handed over still ends with its route.
+    // A connection that was handed over is still closed when its route is removed.
     site.hosts.say(0, "workload set api --no-from fra-1").done();
     assert_eq!(local.0.read(&mut [0]).map_err(|error| error.kind()), Err(ErrorKind::ConnectionReset));
     site.hosts.say(0, "workload stop api").done();

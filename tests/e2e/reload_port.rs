@@ -1,4 +1,4 @@
-//! The ports of a control node through a reload, and reloads that wait for each other.
+//! Tests a control node's ports across a reload, and reloads that wait for each other.
 
 use std::{
     collections::BTreeSet,
@@ -18,13 +18,13 @@ const NO_CONSOLE: &str = "[console]\nserve = \"off\"\n";
 /// The state of a listening socket in `/proc/net/tcp`, and of an unconnected one in `/proc/net/udp`.
 const LISTENING: [(&str, &str); 2] = [("tcp", "0A"), ("udp", "07")];
 
-/// The listening sockets that a process holds, each as its protocol, port and inode.
+/// Returns the listening sockets that a process holds, each as protocol, port and inode.
 fn listeners(pid: Pid) -> BTreeSet<(&'static str, u16, String)> {
     let descriptors = fs::read_dir(format!("/proc/{pid}/fd")).unwrap().flatten();
     let held: BTreeSet<PathBuf> = descriptors.filter_map(|entry| fs::read_link(entry.path()).ok()).collect();
     let mut found = BTreeSet::new();
     for (protocol, state) in LISTENING {
-        // The kernel may skip a line while other sockets come and go.
+        // The kernel may skip a line while other sockets are being opened or closed.
         let table = [(); 3].map(|()| fs::read_to_string(format!("/proc/net/{protocol}")).unwrap()).concat();
         for row in table.lines().map(|line| line.split_whitespace().collect::<Vec<_>>()) {
             if row[3] == state && held.contains(Path::new(&format!("socket:[{}]", row[9]))) {
@@ -36,7 +36,7 @@ fn listeners(pid: Pid) -> BTreeSet<(&'static str, u16, String)> {
     found
 }
 
-/// The local relay's port is the one on which nodes also join and report, and it outlives the worker.
+/// The local relay shares its port with joins and reports, and the port outlives the worker.
 /// RP-59, with `roles_include_those_that_they_imply` and `independence_is_counted_and_what_is_shared_is_named`.
 #[test]
 fn a_control_node_has_one_public_port_which_its_supervisor_holds() {
@@ -48,7 +48,7 @@ fn a_control_node_has_one_public_port_which_its_supervisor_holds() {
     let (port, before) = (hosts.ports[0], public(hosts.worker(0)));
     assert_eq!(before.iter().map(|it| (it.0, it.1)).collect::<Vec<_>>(), [("tcp", port), ("udp", port)]);
 
-    // A DNS port that is in use costs neither the reload nor a connection, and must not go unnoticed.
+    // A DNS port that is already in use neither fails the reload nor drops a connection, but it must be reported.
     let dns = free_address();
     let _busy = UdpSocket::bind(dns).unwrap();
     hosts.configure(0, &format!("{NO_CONSOLE}[health]\ndns_listen = \"{dns}\"\ndns_zone = \"fleet.example\"\n"));

@@ -1,4 +1,4 @@
-//! Commands on a machine that runs no node, over a real sshd.
+//! Tests commands on a machine that runs no node, over a real sshd.
 
 mod choice;
 mod laptop;
@@ -23,10 +23,10 @@ use serde_json::{Value, json};
 
 use self::laptop::{Laptop, NAMES};
 
-/// A release that an update may lead to.
+/// A later release that is a valid update target.
 const LATER: &str = concat!(env!("CARGO_PKG_VERSION_MAJOR"), ".", env!("CARGO_PKG_VERSION_MINOR"), ".99");
 
-/// The control node ams-1, the plain node fra-1, an empty host, and a laptop with a context of both nodes.
+/// Starts the control node ams-1, the plain node fra-1, an empty host, and a laptop whose context has both nodes.
 fn cluster() -> Option<(Hosts, Laptop)> {
     let mut hosts = Hosts::new(3);
     let key = Key::generate(&hosts.path(""));
@@ -46,14 +46,14 @@ fn cluster() -> Option<(Hosts, Laptop)> {
     Some((hosts, laptop))
 }
 
-/// The node that answers `status`.
+/// Returns the name of the node that responds to `status`.
 fn answering(laptop: &Laptop, flags: &str) -> Value {
     let said = laptop.say(&format!("{flags} status"));
     assert!(said.json["data"].is_object(), "{}", said.text);
     said.json["data"]["node"]["name"].clone()
 }
 
-/// Every command that can be run, with its full name.
+/// Returns every runnable command with its full name.
 fn commands() -> Vec<(String, clap::Command)> {
     let mut open: Vec<_> = Cli::command().get_subcommands().map(|it| (it.get_name().to_owned(), it.clone())).collect();
     let mut found = Vec::new();
@@ -102,7 +102,7 @@ fn every_command_is_classed_and_one_for_a_host_needs_its_name() {
             _ => "",
         };
         let (exit, code) = match reach::of(name).unwrap() {
-            // Its argument names the host.
+            // This command's argument specifies the host.
             _ if name == "control promote" => (3, "HOST_NOT_IN_CONTEXT"),
             Reach::Node | Reach::Host => (2, "HOST_NOT_NAMED"),
             Reach::HostOnly => (2, "HOST_ONLY"),
@@ -174,7 +174,7 @@ fn a_stolen_host_is_not_asked_for_its_own_removal_and_leaves_the_context() {
 #[test]
 fn reads_move_on_from_a_lost_host_and_a_change_is_not_repeated() {
     let Some((mut hosts, laptop)) = cluster() else { return };
-    // The four requests of `diagnose` share one login, and each command the connection that `context add` has opened.
+    // The four requests of `diagnose` share one login, and all commands reuse the connection that `context add` opened.
     let connections = laptop.connections();
     laptop.say("diagnose").done();
     assert_eq!((laptop.logins(), laptop.connections()), (vec!["ams-1".to_owned()], connections));
@@ -196,7 +196,7 @@ fn reads_move_on_from_a_lost_host_and_a_change_is_not_repeated() {
     let error = laptop.say("--context cut,ams-1 token create --role node").failed(4, "NOT_REACHABLE");
     assert!(error.contains("may have succeeded"), "{error}");
     assert_eq!((laptop.logins(), tokens("harbour")), (vec!["cut".to_owned()], before + 1));
-    // A node that is no control node has done nothing.
+    // The first host is not a control node and has not created a token.
     laptop.say("--context fra-1,ams-1 token create --role node").done();
     assert_eq!(tokens("harbour"), before + 2);
 
@@ -264,7 +264,7 @@ fn files_the_terminal_and_the_browser_are_the_local_ones() {
     let user = if geteuid().is_root() { 65_534 } else { geteuid().as_raw() };
     let flags = format!("--on fra-1 --mode available --prove-after 1 --user {user} --workdir / --secret-env KEY=key");
     laptop.say(&format!("workload add app --run '/bin/sh -c \"echo began; exec sleep 600\"' {flags}")).done();
-    // A deploy needs only the API, so it works where the host ignores the requested command.
+    // A deploy only needs the API, so it works even if the host ignores the requested ssh command.
     for line in ["wait app", "set app --env COLOUR=red", "wait app", "rollback app", "show app"] {
         laptop.say(&format!("--context ssh://forced workload {line}")).done();
     }

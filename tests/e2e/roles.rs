@@ -1,4 +1,4 @@
-//! A cluster is founded from afar, and its nodes change their roles while connections and replicas go on.
+//! Creates a cluster remotely, and changes the roles of its nodes while connections and replicas keep running.
 
 use std::{
     io::{BufRead as _, BufReader, Write as _},
@@ -17,7 +17,8 @@ use postroad_test_support::{
 use postroad_trust::Authority;
 use serde_json::{Value, json};
 
-/// Runs the host's side, and certifies its keys unless the line is cut. Returns its result.
+/// Runs the host's side of `control found`, and certifies its keys unless `is_cut` simulates a lost connection. Returns
+/// the result.
 fn found(hosts: &Hosts, authority: &Authority, is_cut: bool) -> Value {
     let (address, fingerprint) = (hosts.address(0), authority.fingerprint());
     let line = format!("control found harbour --name ams-1 --advertise {address} --fingerprint {fingerprint} --json");
@@ -58,7 +59,7 @@ fn join_plain(hosts: &mut Hosts, host: usize) {
     hosts.until(0, &format!("node show {}", NAMES[host]), |node| node["alive"] == true);
 }
 
-/// Changes the role of one host by a command on another.
+/// Changes the role of one host with a command on another host.
 #[track_caller]
 fn change(hosts: &Hosts, on: usize, host: usize, role: &str) {
     let (authority, passphrase) = (hosts.path("authority"), hosts.path("passphrase"));
@@ -86,7 +87,7 @@ fn nodes_change_their_roles_under_an_open_connection_and_a_running_replica() {
     hosts.say(0, &format!("node role fra-1 relay --advertise {}", hosts.address(1))).failed(3, "HOST_PORT_BUSY");
     drop(rival);
 
-    // The last two give the cluster to the second host, by a command on the node that gives it up.
+    // The last two changes hand the cluster over to the second host, with a command on the node that is giving it up.
     let changes = [(1, "relay"), (1, "node"), (1, "control"), (1, "relay"), (1, "control"), (1, "control")];
     for (host, role) in changes.into_iter().chain([(0, "node")]) {
         change(&hosts, 0, host, role);

@@ -1,4 +1,4 @@
-//! What commands say of the room on real hosts.
+//! Tests what commands report about the capacity of real hosts.
 
 use postroad_test_support::workloads::{cluster, join_relays};
 
@@ -13,7 +13,7 @@ fn a_lack_of_room_is_shown_with_its_figures_and_refuses_nothing() {
     assert_eq!(added.done()["spec"]["unordered"], true);
 
     hosts.until(0, "workload show api", |shown| shown["status"]["next"].is_string());
-    // Its exit status depends on whether this machine has cgroups for the limit.
+    // The exit status depends on whether this machine has cgroups that can enforce the limit.
     let check = || hosts.say(0, "workload check api").json["data"].clone();
     let notes = &check()["notes"];
     assert_eq!([&notes[0]["code"], &notes[1]["code"]], ["AVAILABILITY_NO_ROOM", "AVAILABILITY_NO_SPARE_ROOM"]);

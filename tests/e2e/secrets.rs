@@ -1,4 +1,4 @@
-//! Secrets as an operator uses them, and a search for their values in everything that the cluster keeps or shows.
+//! Uses secrets as an operator would, and searches for their values in everything that the cluster stores or shows.
 
 use std::{fmt::Write as _, fs, io::Write as _, path::Path, process::Stdio};
 
@@ -14,17 +14,17 @@ use postroad_test_support::{
 use postroad_trust::{SecretValue, sha256};
 use serde_json::{Value, json};
 
-/// A program that copies its secrets to where the test reads them, and refuses a password that begins with `wrong`.
+/// A program that copies its secrets to a file for the test, and rejects any password that starts with `wrong`.
 const PROGRAM: &str = "#!/bin/sh
 case $PASSWORD in wrong*) echo the database has refused the password; exit 1;; esac
 { printf %s \"$PASSWORD\"; cat \"$CREDENTIALS_DIRECTORY/tls.key\"; } >OUT.new && mv OUT.new OUT
 while :; do sleep 0.2; done
 ";
 
-/// The size of the binary value. No other bytes of a node have that length, so its ciphertext can be found by it.
+/// The size of the binary value. No other data on a node has this length, so the length identifies its ciphertext.
 const KEY_BYTES: usize = 3_001;
 
-/// The host that may run the workload, and one that only votes on it.
+/// The host that may run the workload, and a host that only votes on its lease.
 const RUNS: usize = 1;
 const VOTES: usize = 2;
 
@@ -47,7 +47,7 @@ fn hex(bytes: &[u8]) -> Vec<u8> {
     digits.into_bytes()
 }
 
-/// The bytes as they are, and as hexadecimal digits, JSON, `Debug` and Base64 at each alignment show them.
+/// Returns the bytes in raw form, and as they would appear in hex, JSON, `Debug` and Base64 at each alignment.
 fn forms(bytes: &[u8]) -> Vec<Vec<u8>> {
     let numbers = |between: &str| bytes.iter().map(u8::to_string).collect::<Vec<_>>().join(between).into_bytes();
     let base64 = (0..3).map(|at| SecretValue::new(bytes[at..at + 18].to_vec()).to_base64().into_bytes());
@@ -58,7 +58,7 @@ fn holds(content: &[u8], part: &[u8]) -> bool {
     content.windows(part.len()).any(|window| window[0] == part[0] && window == part)
 }
 
-/// Every regular file below a directory, with its content.
+/// Returns every regular file under a directory, with its content.
 fn files(directory: &Path) -> Vec<(String, Vec<u8>)> {
     let mut found = Vec::new();
     for entry in fs::read_dir(directory).into_iter().flatten().flatten() {
@@ -73,13 +73,13 @@ fn files(directory: &Path) -> Vec<(String, Vec<u8>)> {
     found
 }
 
-/// The argument lists of this cluster's nodes and of all that they have started.
+/// Returns the command lines of this cluster's nodes and of all their descendants.
 fn argument_lists(hosts: &Hosts) -> Vec<(String, Vec<u8>)> {
     let directory = hosts.path("").display().to_string();
     let read = |pid: &str| fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
     let all = fs::read_dir("/proc").unwrap().flatten().filter_map(|entry| entry.file_name().into_string().ok());
     let mut pids: Vec<String> = all.filter(|pid| holds(&read(pid), directory.as_bytes())).collect();
-    // The keeper and the replica's first process stand between a node and the program.
+    // The keeper and the replica's init process are between a node and the program in the process tree.
     let mut next = 0;
     while let Some(pid) = pids.get(next).cloned() {
         next += 1;
@@ -94,10 +94,10 @@ fn argument_lists(hosts: &Hosts) -> Vec<(String, Vec<u8>)> {
     pids.iter().map(|pid| (format!("the arguments of process {pid}"), read(pid))).collect()
 }
 
-/// All pages, API answers and recordings that the nodes give out.
+/// Returns all pages, API responses and recordings that the nodes serve.
 fn shown(hosts: &Hosts, console: &str, traces: &[&str]) -> Vec<(String, Vec<u8>)> {
     let mut found = Vec::new();
-    // Another node may be too slow for a page, so the required ones are requested until they come.
+    // Another node may be too slow to deliver a page, so required pages are requested until they succeed.
     let mut page = |path: String, is_required: bool| {
         let mut body = String::new();
         eventually(&format!("{path} is shown"), || {
@@ -120,7 +120,7 @@ fn shown(hosts: &Hosts, console: &str, traces: &[&str]) -> Vec<(String, Vec<u8>)
         let rows = actors["data"]["rows"].as_array().unwrap_or_else(|| panic!("{actors}"));
         assert!(rows.iter().any(|row| row["path"] == "node/self"), "{actors}");
         for path in rows.iter().filter_map(|row| row["path"].as_str()) {
-            // That actor holds the node's snapshot. Others may have ended meanwhile.
+            // `node/self` holds the node's snapshot. Other actors may have stopped in the meantime.
             page(format!("/api/console/actor/{path}?node={node}"), path == "node/self");
             page(format!("/api/console/recording/{path}?node={node}"), path == "node/self");
         }
@@ -135,10 +135,10 @@ fn shown(hosts: &Hosts, console: &str, traces: &[&str]) -> Vec<(String, Vec<u8>)
     found
 }
 
-/// The start of the binary value's ciphertext in these files, found by the length that stands before it.
+/// Returns the start of the binary value's ciphertext in these files. It is located by its length prefix.
 fn ciphertext(files: &[(String, Vec<u8>)]) -> Option<Vec<u8>> {
     let [low, high] = u16::try_from(KEY_BYTES + OVERHEAD_BYTES).unwrap().to_le_bytes();
-    // The key's number comes first, which is random and so takes a marker and eight bytes.
+    // The key number comes first. It is random, so it is encoded as a marker and eight bytes.
     let mut windows = files.iter().flat_map(|(_, content)| content.windows(12 + 32));
     windows.find(|window| window[0] == 253 && window[9..12] == [251, low, high]).map(|window| window[12..].to_vec())
 }
@@ -146,7 +146,7 @@ fn ciphertext(files: &[(String, Vec<u8>)]) -> Option<Vec<u8>> {
 #[test]
 fn a_secret_reaches_its_replica_and_nothing_else() {
     let (mut hosts, address) = (cluster(""), free_address());
-    // `cluster` would take a part of the variable's name for its own placeholder.
+    // `cluster` would mistake part of the variable's name for its own placeholder.
     fs::write(hosts.path("api"), PROGRAM.replace("OUT", &hosts.path("got").display().to_string())).unwrap();
     let verbose = "[workload]\nrun = \"on\"\n[log]\nlevel = \"debug\"\n";
     hosts.signal(0, rustix::process::Signal::TERM);
@@ -157,7 +157,7 @@ fn a_secret_reaches_its_replica_and_nothing_else() {
     }
     join_relays(&mut hosts);
 
-    // Every value holds this text, which nothing else on this machine has.
+    // Every value contains this marker, which appears nowhere else on this machine.
     let marker = hex(&sha256(&[hosts.path("marker").as_os_str().as_encoded_bytes()])[..12]);
     let password = |prefix: &str| [prefix.as_bytes(), &marker].concat();
     let key: Vec<u8> = marker.iter().copied().chain((0..=255).cycle()).take(KEY_BYTES).collect();
@@ -197,7 +197,7 @@ fn a_secret_reaches_its_replica_and_nothing_else() {
     assert_eq!((&same["changed"], &same["rollouts"]), (&json!(false), &json!([])), "{same}");
     set(&hosts, "db", &key).failed(3, "SECRET_INVALID");
 
-    // A longer proof, so that the failure comes first however slowly the program starts.
+    // Use a longer trial period, so that the failure comes first regardless of how slowly the program starts.
     hosts.say(0, "workload set api --prove-after 600").done();
     fs::remove_file(hosts.path("got")).unwrap();
     let failed = set(&hosts, "db", &password("wrong"));
@@ -223,7 +223,7 @@ fn a_secret_reaches_its_replica_and_nothing_else() {
         assert!(!forms(&ciphertext).iter().any(|form| holds(content, form)), "{place} shows the ciphertext");
         assert!(!holds(content, &token.as_bytes()[token.len() - 16..]), "{place} shows a token");
     }
-    // A program may print passwords that the cluster does not know, and plain nodes can read these pages.
+    // A program may print passwords that the cluster does not know about, and plain nodes can read these pages.
     let is_for_operators = |place: &str| ["workload history api", "workload logs api"].contains(&place);
     let output = forms(b"the database has refused");
     let has_output = |(_, content): &&(String, Vec<u8>)| output.iter().any(|form| holds(content, form));

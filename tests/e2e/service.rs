@@ -1,4 +1,4 @@
-//! `postroad service`, and its units under a real systemd.
+//! Tests `postroad service` and its units under a real systemd.
 
 mod packaged;
 mod reload;
@@ -14,14 +14,14 @@ use postroad_test_support::{
     systemd::{INIT, Systemd, advice},
 };
 
-/// A name with all that a unit or a shell could take for more than text.
+/// A name that contains everything that a unit file or a shell could interpret as special.
 const ODD: &str = "a b %n $(touch injected) $HOME 'q' \"d\" \\ [1]*";
 
 fn quoted(text: &str) -> String {
     shlex::try_quote(text).unwrap().into_owned()
 }
 
-/// A new certificate and its key, in PEM.
+/// Returns a new certificate and its key in PEM format.
 fn certificate() -> (String, String) {
     let made = rcgen::generate_simple_self_signed(["example.org".to_owned()]).unwrap();
     let pem = |of: &str, bytes: &[u8]| format!("-----BEGIN {of}-----\n{}\n-----END {of}-----\n", BASE64.encode(bytes));
@@ -41,7 +41,7 @@ fn a_service_is_installed_and_removed() {
     hosts.say(0, &line("install")).failed(1, "SERVICE_FAILED");
     fs::create_dir(&units).unwrap();
 
-    // What the configuration needs, and what stands in the way.
+    // The command reports what the configuration needs, and what would prevent it from working.
     hosts.configure(0, "[workload]\nrun = \"on\"\n[alert]\nsecret_file = \"secret\"\n");
     fs::set_permissions(hosts.path("postroad-0.toml"), fs::Permissions::from_mode(0o600)).unwrap();
     let said =
@@ -81,7 +81,7 @@ fn a_service_is_installed_and_removed() {
         assert!(units.join("postroad.slice").exists() && units.join("postroad-.slice.d/10-postroad.conf").exists());
     }
 
-    // A directory that systemd has made for the unit exists by the next install, and is gone again after a boot.
+    // A directory that systemd created for the unit exists at the next install, but is gone again after a reboot.
     fs::write(units.join("postroad.service"), "[Service]\nRuntimeDirectory=lock\n").unwrap();
     hosts.configure(0, "[api]\nsocket = \"/run/lock/api.sock\"\n");
     assert!(hosts.say(0, &line("install")).done()["text"].to_string().contains("RuntimeDirectory=lock"));
@@ -100,7 +100,8 @@ fn a_service_is_installed_and_removed() {
 #[test]
 fn a_node_runs_as_it_is_configured_and_comes_back_by_itself() {
     let Some(host) = Systemd::boot() else { return };
-    // The program is a link in a home directory, the key is another user's, and nothing is at its default place.
+    // The binary is a symbolic link in a home directory, the key belongs to another user, and nothing is in its default
+    // location.
     let (folder, (certificate, key)) = (format!("/srv/{ODD}\nUser=nobody"), certificate());
     let config = format!(
         "[node]\ndata = {:?}\n[api]\nsocket = \"/run/postroad/api.sock\"\n\
@@ -128,13 +129,13 @@ fn a_node_runs_as_it_is_configured_and_comes_back_by_itself() {
     host.until("journalctl -u postroad | grep 'configuration reloaded'");
     assert_eq!(host.until(&format!("systemctl is-active -q postroad; echo {main}")), before);
 
-    // The supervisor replaces a worker inside the sandbox, and systemd sees neither that nor a crash.
+    // The supervisor replaces a worker inside the sandbox, and systemd notices neither a replacement nor a crash.
     host.run(&format!("{postroad} node reload; kill -KILL $(cat /proc/{main}/task/{main}/children)"));
     host.until(&format!("{postroad} --json status | grep '\"restarts\":1,'"));
     host.until(&serves);
     assert_eq!(host.run(&format!("systemctl is-active -q postroad; echo {main}")), before);
 
-    // Its port is busy for more starts than systemd allows by default, and then its directory is.
+    // The node's port is busy for more restarts than systemd allows by default, and then its directory is locked.
     let port = "import socket, time; s = socket.socket(type=socket.SOCK_DGRAM); s.bind(('', 9443)); print(flush=True); time.sleep(300)";
     let lock = quoted(&format!("/srv/{ODD}/data/lock"));
     for (holder, restarts) in
@@ -149,7 +150,7 @@ fn a_node_runs_as_it_is_configured_and_comes_back_by_itself() {
         host.until(&serves);
     }
 
-    // An update changes the link. The alert's program does what the node itself may not.
+    // An update changes the symbolic link. The alert command does things that the node itself is not allowed to do.
     let notify = "#!/usr/bin/python3\nimport mmap\nmmap.mmap(-1, 1, prot=7)\nopen('/srv/notified', 'w')\n";
     host.write("/srv/notify", 0o755, notify);
     host.write(&format!("{folder}/postroad.toml"), 0o644, format!("{config}[alert]\ncommand = \"/srv/notify\"\n"));
@@ -158,7 +159,7 @@ fn a_node_runs_as_it_is_configured_and_comes_back_by_itself() {
     host.follow(&format!("{postroad} service install"), "To start it");
     host.until(&format!("{postroad} alert test; test -e /srv/notified"));
 
-    // Each undoes the other.
+    // Each command undoes the other.
     let unit = host.run("cat /etc/systemd/system/postroad.service");
     let removed = host.run(advice(&said, "To undo it"));
     host.run("test ! -e /etc/systemd/system/postroad.service; ! systemctl is-active postroad");

@@ -1,4 +1,5 @@
-//! The services of an adopted project on a real engine: each restarts, changes and is rolled back alone.
+//! Tests the services of an adopted project on a real engine. Each service is restarted, changed and rolled back
+//! independently.
 
 use std::{fs, thread::sleep, time::Duration};
 
@@ -36,7 +37,7 @@ const PROJECT: &str = r#"services:
 
 const WEB: &str = "trap 'sleep 1; ping -q -c 1 db && echo last write; exit 0' TERM; httpd -f -p 80 -h /www & wait $!";
 
-/// The id and the first process of the container in which a service runs.
+/// Returns the ID and the main process of the container in which a service runs.
 fn running(bed: &EngineBed, service: &str) -> Option<(String, Value)> {
     let engine = bed.engine(0);
     let is_own = |it: &Value| it["Labels"]["com.docker.compose.service"] == service && it["State"] == "running";

@@ -1,4 +1,5 @@
-//! Readers that pause, behind a link and behind the ingress: they lose nothing, and their nodes stay small.
+//! Tests readers that pause, behind a link and behind the ingress. They lose no data, and their nodes' memory use stays
+//! low.
 
 use std::{
     fs,
@@ -22,19 +23,19 @@ use socket2::{Domain, Socket, Type};
 const EDGE: usize = 1;
 const WEB: usize = 2;
 
-/// The sizes in which the server sends `/messages`, over and over.
+/// The repeating sequence of write sizes in which the server sends `/messages`.
 const MESSAGE_SIZES: [usize; 3] = [1_000, 40, 40];
 
-/// More than the sockets take, and then some thousand messages.
+/// Enough to fill the socket buffers, plus a few thousand more messages.
 const MESSAGES_BYTES: usize = 1_080 * 5_000;
 
 const FILE_BYTES: usize = 16 << 20;
 
-/// A web server on one node, and its two addresses on another: a link, and the ingress.
+/// A web server on one node, and its two addresses on another node: a link and the ingress.
 struct StreamingSite {
     hosts: Hosts,
     addresses: [SocketAddr; 2],
-    /// What the server has written in all.
+    /// The total number of bytes that the server has written.
     written: Arc<AtomicUsize>,
 }
 
@@ -49,7 +50,7 @@ fn answer(mut tcp: TcpStream, written: &AtomicUsize) -> io::Result<()> {
         tcp.write_all(&vec![b'x'; size])?;
         written.fetch_add(size, Ordering::Relaxed);
         if has_messages {
-            // Each gets a packet of its own, and together they are too slow for a lane.
+            // The pause gives each message its own packet, and keeps the flow too slow for a lane.
             thread::sleep(Duration::from_micros(400));
         }
     }
@@ -62,7 +63,7 @@ fn read_head(reader: &mut BufReader<impl io::Read>) -> io::Result<String> {
     Ok(head)
 }
 
-/// Returns the connection at the beginning of the answer's body.
+/// Sends a request and returns the connection, positioned at the start of the response body.
 fn request(address: SocketAddr, path: &str) -> Option<BufReader<TcpStream>> {
     let socket = Socket::new(Domain::IPV4, Type::STREAM, None).unwrap();
     socket.set_recv_buffer_size(64 << 10).unwrap();
@@ -105,7 +106,7 @@ impl StreamingSite {
         Self { hosts, addresses: [link, ingress], written }
     }
 
-    /// Waits until the server has finished or can write no more.
+    /// Waits until the server has finished or is blocked from writing.
     fn await_standstill(&self) {
         loop {
             let before = self.written.load(Ordering::Relaxed);

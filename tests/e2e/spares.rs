@@ -1,4 +1,4 @@
-//! A spare on real nodes, which replaces a replica whose host was the only control node.
+//! Tests a spare on real nodes. It replaces a replica whose host was the only control node.
 
 use postroad_test_support::{
     hosts::Hosts,

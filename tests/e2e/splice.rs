@@ -1,4 +1,4 @@
-//! The byte path of the balancer on real sockets: ends, resets, pipes, and lost peers.
+//! Tests the balancer's data path on real sockets: EOFs, resets, pipes and lost peers.
 
 use std::{
     io::{self, ErrorKind, Read, Write},
@@ -17,13 +17,13 @@ use postroad_transport::{
 use socket2::{Domain, SockRef, Socket, Type};
 use tokio::task::JoinHandle;
 
-/// Not measured: only ends the wait if the test fails.
+/// This is not a measured bound. It only ends the wait if the test fails.
 const PATIENCE: Duration = Duration::from_mins(1);
 
-/// The address of a socket for which any port will do.
+/// The address for a socket that can use any port.
 const LOOPBACK: &str = "127.0.0.1:0";
 
-/// A path between two sockets of the test.
+/// A spliced path between two of the test's sockets.
 struct Path {
     client: TcpStream,
     node: TcpStream,
@@ -31,18 +31,18 @@ struct Path {
 }
 
 impl Path {
-    /// A path whose first bytes to the node are `first`.
+    /// Opens a path that first sends `first` to the node.
     async fn open(waits: SpliceTimeouts, first: &[u8]) -> Self {
         Self::between(waits, first, LOOPBACK, LOOPBACK).await
     }
 
-    /// The same between a client and a node with these addresses.
+    /// Like `open`, but with the given addresses for the client and the node.
     async fn between(waits: SpliceTimeouts, first: &[u8], client: &str, node: &str) -> Self {
         let (_, splice, client, node) = Self::parts(waits, first, client, node).await;
         Self { client, node, spliced: tokio::spawn(splice) }
     }
 
-    /// A path that does not run yet, and the test's sockets of the client and the node.
+    /// Returns a path that is not running yet, and the test's client and node sockets.
     async fn parts(
         waits: SpliceTimeouts,
         first: &[u8],
@@ -78,8 +78,8 @@ async fn soon<T>(future: impl Future<Output = T>) -> T {
     tokio::time::timeout(PATIENCE, future).await.expect("it never came")
 }
 
-/// Closes a socket once its end of file is acknowledged. A linger time would not do: the close returns at once while a
-/// child that another test has just forked shares the socket.
+/// Closes a socket once its FIN has been acknowledged. `SO_LINGER` would not work, because the close returns
+/// immediately while a child that another test has just forked shares the socket.
 async fn close_when_acknowledged(socket: TcpStream) {
     const FIN_WAIT2: &str = "05";
     let [own, peer] =
@@ -105,12 +105,12 @@ fn read_to_end(mut socket: &TcpStream) -> io::Result<Vec<u8>> {
     socket.read_to_end(&mut bytes).map(|_| bytes)
 }
 
-/// The socket is reset, and looks like one that its peer has reset itself.
+/// Asserts that the socket was reset, just as if its peer had reset it directly.
 fn assert_reset(socket: &TcpStream) {
     assert_eq!(read_to_end(socket).unwrap_err().kind(), ErrorKind::ConnectionReset);
 }
 
-/// The socket is reset, which a reader after the end of file does not see, but a writer does.
+/// Asserts that the socket was reset. After EOF, only a writer can detect that, not a reader.
 fn assert_broken(mut socket: &TcpStream) {
     let until = Instant::now() + PATIENCE;
     while socket.write(b".").is_ok() {
@@ -119,13 +119,13 @@ fn assert_broken(mut socket: &TcpStream) {
     }
 }
 
-/// The socket's close is a reset.
+/// Closes the socket with a reset.
 fn reset(socket: TcpStream) {
     SockRef::from(&socket).set_linger(Some(Duration::ZERO)).unwrap();
     drop(socket);
 }
 
-// The reader is slow, so that the path is suspended with bytes in a pipe or a buffer, and half closed.
+// The reader is slow, so that the path is suspended while it is half closed and has data in a pipe or a buffer.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_path_that_is_suspended_again_and_again_loses_no_byte_and_no_end() {
     let (splicer, mut splice, client, node) =
@@ -151,7 +151,7 @@ async fn a_path_that_is_suspended_again_and_again_loses_no_byte_and_no_end() {
             if suspended.up.has_ended && !suspended.down.bytes.is_empty() {
                 let _ = go.send(());
             }
-            // As the supervisor leaves them.
+            // This is the state in which the supervisor leaves the sockets.
             suspended.client.write.reset();
             suspended.node.write.reset();
             splice = splicer.resume(suspended);
@@ -201,7 +201,7 @@ async fn a_reset_stays_a_reset_on_the_other_side() {
     assert_reset(&client);
     assert_eq!(soon(spliced).await.unwrap().end, SpliceEnd::Reset(Side::Node, ErrorKind::ConnectionReset));
 
-    // A side that has ended is no longer read, but its reset is detected.
+    // A side that has sent EOF is no longer read, but its reset is still detected.
     let Path { client, node, spliced } = Path::usual().await;
     client.shutdown(Shutdown::Write).unwrap();
     assert_eq!(read_to_end(&node).unwrap(), b"");
@@ -229,13 +229,13 @@ async fn a_side_that_has_ended_is_delivered_whole_after_it_is_gone() {
         let sent: Vec<u8> = (0..=250).cycle().take(BYTES).collect();
         sender.write_all(&sent).unwrap();
         close_when_acknowledged(sender).await;
-        // The sender's host resets the connection for this byte, as it would for a keepalive.
+        // The sender's host responds to this byte with a reset, as it would to a keepalive.
         reader.write_all(b".").unwrap();
         tokio::time::sleep(Duration::from_millis(200)).await;
         let mut got = Vec::new();
         while (&reader).take(10_000).read_to_end(&mut got).unwrap() > 0 {
             if is_answered {
-                // It fails once everything has reached this socket.
+                // The write fails once all data has reached this socket.
                 let _ = reader.write(b".");
             }
         }
@@ -259,7 +259,7 @@ async fn a_peer_that_never_reads_the_rest_is_given_up() {
     }
 }
 
-/// Writes until the socket is full for a while.
+/// Writes until the socket has stayed full for a while.
 fn fill(socket: &mut TcpStream) {
     let bytes = vec![7; 64 << 10];
     let mut refused = 0;
@@ -347,7 +347,7 @@ async fn a_client_that_reads_nothing_for_long_is_waited_for() {
     drop(client);
 }
 
-/// A cheap generator of chunks and bytes: xorshift64.
+/// A cheap xorshift64 generator for chunk sizes and data.
 struct Random(u64);
 
 impl Random {
@@ -359,7 +359,7 @@ impl Random {
     }
 }
 
-/// Writes `data` in random chunks, sometimes with a pause, and ends.
+/// Writes `data` in chunks of random size, with occasional pauses, and then sends EOF.
 fn write_in_chunks(mut socket: &TcpStream, mut data: &[u8], random: &mut Random) {
     while !data.is_empty() {
         let greatest = 1 << (random.next() % 19);
@@ -373,7 +373,7 @@ fn write_in_chunks(mut socket: &TcpStream, mut data: &[u8], random: &mut Random)
     socket.shutdown(Shutdown::Write).unwrap();
 }
 
-// Random data ends at every class of offset around the copied buffer, a page and a pipe.
+// The random data ends at every class of offset around the sizes of the copy buffer, a page and a pipe.
 #[tokio::test(flavor = "multi_thread")]
 async fn random_chunks_arrive_unchanged_wherever_they_end() {
     let mut random = Random(0x5EED);

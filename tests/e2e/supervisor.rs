@@ -1,4 +1,5 @@
-//! The two processes of a node: a worker that crashes, hangs or is stopped, and reloads that fail in each way.
+//! Tests the two processes of a node: a worker that crashes, hangs or is stopped, and every way in which a reload can
+//! fail.
 
 use std::{
     fs,
@@ -24,10 +25,10 @@ use serde_json::Value;
 const AMS: usize = 0;
 const WEB: usize = 1;
 
-/// The most that a supervisor may have of its own.
+/// The maximum private memory of a supervisor.
 const OWN_KIBIBYTES_MAX: u64 = 1_464;
 
-/// Adds a link from `web-1` to an echo server on `ams-1`, and returns where it listens.
+/// Adds a link from `web-1` to an echo server on `ams-1`, and returns its listen address.
 fn linked(hosts: &mut Hosts) -> SocketAddr {
     hosts.init_cluster();
     hosts.join_as(WEB, "web-1", "node");
@@ -36,7 +37,8 @@ fn linked(hosts: &mut Hosts) -> SocketAddr {
     listen
 }
 
-/// The supervisor's report, once it is as wanted. The configuration is not read, because it may have an error.
+/// Waits until the supervisor's report satisfies `wanted`, and returns it. The configuration is not read, because it
+/// may be invalid.
 #[track_caller]
 fn process(hosts: &Hosts, host: usize, wanted: impl Fn(&Value) -> bool) -> Value {
     let line = format!("--node {} status", hosts.path(&format!("data-{host}/api.sock")).display());
@@ -53,7 +55,8 @@ fn status_line(pid: Pid, name: &str) -> String {
     line.unwrap_or_default().to_owned()
 }
 
-/// Without the tables that the loader fills in, whose size depends on how the program was built.
+/// Returns the private memory of a process. It excludes the tables that the loader fills in, whose size depends on how
+/// the binary was built.
 fn own_kibibytes(pid: Pid) -> u64 {
     let (mut is_writable, mut sum) = (false, 0);
     for line in fs::read_to_string(format!("/proc/{pid}/smaps")).unwrap().lines() {
@@ -103,7 +106,7 @@ fn a_worker_that_crashes_or_is_stopped_is_restarted_with_the_same_sockets_and_co
     assert!(began.elapsed() >= Duration::from_secs(2));
     open(listen);
 
-    // A worker ends with its supervisor, also one that cannot run, and the next start waits for that.
+    // A worker exits with its supervisor even if it is stopped, and the next start waits for that.
     let last = hosts.worker(WEB);
     kill_process(last, Signal::STOP).unwrap();
     kill_process(supervisor, Signal::KILL).unwrap();
@@ -112,7 +115,7 @@ fn a_worker_that_crashes_or_is_stopped_is_restarted_with_the_same_sockets_and_co
     assert!(matches!(&*status_line(last, "State:"), "" | "Z"));
     open(listen);
 
-    // A terminal and systemd signal both processes, which is one request to stop and not two.
+    // A terminal or systemd signals both processes. That counts as one request to stop, not two.
     let (supervisor, worker) = (hosts.supervisor(WEB), hosts.worker(WEB));
     kill_process(worker, Signal::STOP).unwrap();
     eventually("the worker stands still", || status_line(worker, "State:") == "T");
@@ -139,7 +142,7 @@ fn commands_learn_why_one_worker_after_another_fails_to_start() {
         let said = hosts.say(AMS, line).failed(1, "NODE_FAILED");
         assert!(said.contains("node.redb"), "{line}: {said}");
     }
-    // A command from another machine must prefer any other host.
+    // A command from another machine must prefer any other host over this one.
     let connect = hosts.command(AMS, &["connect"]).stdin(Stdio::null()).output().unwrap();
     let greeting = String::from_utf8(connect.stdout).unwrap();
     assert!(greeting.contains(r#""contact":"silent""#), "{greeting}");
@@ -157,7 +160,7 @@ fn a_worker_that_hangs_is_replaced() {
     command.env("WATCHDOG_USEC", "2000000");
     hosts.run(AMS, command);
     let hung = process(&hosts, AMS, |_| true)["worker"].as_i64().unwrap();
-    // On an overloaded machine it may have been taken for hung already.
+    // On an overloaded machine, the worker may already have been considered hung.
     let _ = kill_process(Pid::from_raw(hung as i32).unwrap(), Signal::STOP);
     let report = process(&hosts, AMS, |process| process["worker"] != hung);
     assert!(report["last_exit"]["reason"].to_string().contains("did not answer for 2"), "{report}");
@@ -184,7 +187,7 @@ fn a_reload_that_fails_in_any_way_keeps_the_program_the_configuration_and_the_co
         });
     };
 
-    // The check fails, and the worker stays.
+    // The check fails, and the worker keeps running.
     for (program, config, expected) in [
         (Path::new("/bin/false"), "", "/postroad exited with status 1 in its check"),
         (&hosts.path("passphrase"), "", "Permission denied"),
@@ -203,7 +206,7 @@ fn a_reload_that_fails_in_any_way_keeps_the_program_the_configuration_and_the_co
     assert!(said.contains("verbose") && !said.contains(['·', '^']), "{said}");
     hosts.configure(WEB, "");
 
-    // The other end does not answer, and the worker goes on.
+    // The other end does not respond, so the current worker keeps running.
     let peer = hosts.worker(AMS);
     kill_process(peer, Signal::STOP).unwrap();
     eventually("the peer stands still", || status_line(peer, "State:") == "T");
@@ -212,7 +215,7 @@ fn a_reload_that_fails_in_any_way_keeps_the_program_the_configuration_and_the_co
     assert!(echo::works(&flow), "{}", hosts.log(WEB));
     assert_eq!(process(&hosts, WEB, |_| true)["worker"], first["worker"]);
 
-    // The new worker fails after it has taken the connection.
+    // The new worker fails after it has taken over the connection.
     let _busy = UnixListener::bind(hosts.path("busy.sock")).unwrap();
     hosts.configure(WEB, &format!("[api]\nsocket = \"{}\"\n", hosts.path("busy.sock").display()));
     let said = hosts.say(WEB, &through_socket).failed(1, "RELOAD_ROLLED_BACK");
@@ -227,7 +230,7 @@ fn a_reload_that_fails_in_any_way_keeps_the_program_the_configuration_and_the_co
     runs(&newer);
     eventually("the new program has set its name", || status_line(supervisor, "Name:") == "postroad");
 
-    // One crash may be an accident. After three the previous program returns, although it is no longer at its path.
+    // One crash may be a fluke. After three, the previous binary is restored, even though it is no longer at its path.
     for _ in 0..3 {
         let report = process(&hosts, WEB, |_| true);
         assert_eq!(report["release"], "0.5.1");
@@ -239,7 +242,7 @@ fn a_reload_that_fails_in_any_way_keeps_the_program_the_configuration_and_the_co
     runs(Path::new(paths::program()));
     let flow = open(listen);
 
-    // With `--force`, a connection whose other end does not answer is reset instead.
+    // With `--force`, a connection whose other end does not respond is reset instead.
     install(Path::new(paths::program()));
     kill_process(peer, Signal::STOP).unwrap();
     eventually("the peer stands still", || status_line(peer, "State:") == "T");

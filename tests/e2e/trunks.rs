@@ -1,4 +1,4 @@
-//! Many answers and uploads of middle size between real nodes share a lane, and each arrives whole.
+//! Many medium-sized responses and uploads between real nodes share a lane, and each arrives intact.
 
 use std::{
     io::{self, Read as _, Write as _},
@@ -26,16 +26,17 @@ const DB: usize = 4;
 
 const CLIENTS: u32 = 8;
 
-/// Neither is enough for a lane of its own.
+/// Neither size is large enough to get its own lane.
 const SIZES: [u32; 2] = [100_000, 1_000_000];
 
-/// More than all windows and sockets on the way hold.
+/// More than all windows and socket buffers along the path can hold.
 const LARGE: u32 = 32_000_000;
 
-/// The content repeats after a prime number of bytes, so that nothing lost or repeated fits.
+/// The content repeats after a prime number of bytes, so that lost or duplicated data is always detected.
 const PART: u32 = 262_139;
 
-/// What one connection carries. Each begins elsewhere in the content, so that the bytes of another one do not fit.
+/// The data that one connection carries. Each starts at a different offset in the content, so that data from another
+/// connection is detected.
 #[derive(Clone, Copy, Debug)]
 struct Exchange {
     is_upload: bool,
@@ -65,7 +66,7 @@ impl Exchange {
         tcp
     }
 
-    /// Reads to the end of file, for which a reset does not pass.
+    /// Reads until EOF and verifies the response. A reset does not count as EOF.
     fn check_answer(self, mut tcp: TcpStream) {
         let mut answer = Vec::new();
         tcp.read_to_end(&mut answer).unwrap_or_else(|error| panic!("{self:?}: {error}"));
@@ -87,7 +88,7 @@ fn serve(mut tcp: TcpStream) -> io::Result<()> {
     tcp.write_all(if upload == exchange.content() { b"whole" } else { b"wrong" })
 }
 
-/// Three relays, and a link to a server that runs until the tests end.
+/// Starts three relays, and a link to a server that runs until the tests end.
 fn cluster() -> (Hosts, SocketAddr) {
     let mut hosts = Hosts::new(NAMES.len());
     hosts.init_cluster();
@@ -120,7 +121,7 @@ struct Progress {
     is_over: AtomicBool,
 }
 
-/// Clients that open one connection after the other, until this is dropped.
+/// Clients that open one connection after another until this value is dropped.
 struct Clients {
     progress: Arc<Progress>,
     threads: Vec<JoinHandle<()>>,
@@ -148,7 +149,7 @@ impl Clients {
         Self { progress, threads, sender: if is_upload { WEB } else { DB } }
     }
 
-    /// The exchanges that are complete.
+    /// Returns the number of completed exchanges.
     fn count(&self) -> u64 {
         assert!(!self.threads.iter().any(JoinHandle::is_finished), "a client has failed");
         self.progress.exchanges.load(Ordering::Relaxed)
@@ -159,7 +160,7 @@ impl Clients {
         eventually("the clients go on", || self.count() >= wanted);
     }
 
-    /// Waits until lanes have carried most bytes, although there were far fewer of them than connections.
+    /// Waits until lanes have carried most of the bytes, even though there were far fewer lanes than connections.
     fn until_they_share(&self, hosts: &Hosts) {
         hosts.until(self.sender, "status", |status| {
             let (lanes, number) = (&status["flows"]["lanes"], |value: &Value| value.as_u64().unwrap());
@@ -169,7 +170,7 @@ impl Clients {
         });
     }
 
-    /// Waits for a lane that is busy on another relay than the lost one, and returns its relay.
+    /// Waits for a busy lane on a relay other than `lost`, and returns that relay.
     fn relay(&self, hosts: &Hosts, lost: Option<usize>) -> usize {
         let relay_of = |status: &Value| {
             let paths = status["flows"]["lanes"]["paths"].as_array()?;
@@ -222,7 +223,7 @@ fn a_client_that_stops_reading_holds_up_no_other_and_loses_nothing() {
     let large = Exchange { is_upload: false, start: 1, length: LARGE };
     let unread = large.request(link);
     assert_eq!(unread.peek(&mut [0]).unwrap(), 1);
-    // The unread answer fills its windows long before the others have got these 100 MB.
+    // The unread response fills its windows long before the other clients have received these 100 MB.
     clients.until_more(200);
     let relay = clients.relay(&hosts, None);
     hosts.signal(relay, Signal::KILL);

@@ -1,5 +1,5 @@
-//! A host whose firewall lets no UDP through: it joins, its links work and survive their relay, and UDP is used again once it may
-//! be.
+//! Tests a host whose firewall blocks all UDP. It can join, its links work and survive the loss of their relay, and it
+//! returns to UDP once that is allowed.
 
 use std::{
     io::{Read as _, Write as _},
@@ -20,7 +20,7 @@ const NAMES: [&str; 3] = ["ams-1", "fra-1", "web-1"];
 /// The host without UDP.
 const WEB: usize = 2;
 
-/// Answers each connection with what it sends.
+/// Starts an echo server.
 fn serve_echo(networks: Networks, host: usize, port: u16) {
     let listener = networks.on(host, move || TcpListener::bind(("127.0.0.1", port)).unwrap());
     std::thread::spawn(move || {
@@ -31,10 +31,10 @@ fn serve_echo(networks: Networks, host: usize, port: u16) {
     });
 }
 
-/// Leaves room for a busy machine. `simulations/tests/worlds/tcp_fallback.rs` holds the same stalls to 30 and 200 ms.
+/// This allows for a busy machine. `simulations/tests/worlds/tcp_fallback.rs` limits the same stalls to 30 and 200 ms.
 const STALL_MAX: Duration = Duration::from_secs(10);
 
-/// Sends something there and back for so long, and returns the longest time that took.
+/// Exchanges messages for the given duration, and returns the longest round trip.
 fn busy(tcp: &mut TcpStream, for_: Duration) -> Duration {
     let (began, mut longest) = (Instant::now(), Duration::ZERO);
     while began.elapsed() < for_ {
@@ -49,7 +49,7 @@ fn busy(tcp: &mut TcpStream, for_: Duration) -> Duration {
     longest
 }
 
-/// How many sessions there are, and how many of them over TCP.
+/// Returns the number of established sessions, and how many of them use TCP.
 fn sessions(status: &Value) -> (usize, usize) {
     let up = || status["sessions"].as_array().into_iter().flatten().filter(|session| session["up"] == true);
     (up().count(), up().filter(|session| session["over_tcp_seconds"].is_u64()).count())

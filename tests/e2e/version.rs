@@ -1,4 +1,4 @@
-//! A node names its release in the same way wherever it is asked.
+//! A node reports its release in the same format on every interface.
 
 use std::{
     io::{Read, Write},

@@ -1,4 +1,5 @@
-//! Workloads as an operator runs them: a real program that moves when its node is killed, and never runs twice.
+//! Runs workloads as an operator would. A real program moves when its node is killed, and never runs twice at the same
+//! time.
 
 use std::{
     collections::BTreeSet,
@@ -21,7 +22,7 @@ use postroad_test_support::{
 use rustix::process::Signal;
 use serde_json::Value;
 
-/// A program that holds a lock while it runs, and complains if another replica has it.
+/// A program that holds a lock while it runs, and records it if another replica already holds the lock.
 const PROGRAM: &str = "#!/bin/sh
 exec 9>DIR/lock
 flock -n 9 || echo \"epoch $POSTROAD_EPOCH\" >>DIR/doubles
@@ -29,7 +30,7 @@ echo \"began as $POSTROAD_EPOCH with $GREETING\"
 while :; do date +%s%3N >DIR/beat; sleep 0.05; done
 ";
 
-/// The command of a hint that begins so.
+/// Returns the command in a hint that starts with `beginning`.
 #[track_caller]
 fn advised(hint: &str, beginning: &str) -> String {
     let commands = advised::commands(hint);
@@ -37,14 +38,14 @@ fn advised(hint: &str, beginning: &str) -> String {
     found.unwrap_or_else(|| panic!("{hint:?} does not advise {beginning:?}")).clone()
 }
 
-/// A refusal of a command, by its code.
+/// Asserts that a command was rejected with this error code.
 #[track_caller]
 fn refused(output: CommandOutput, code: &str) -> String {
     output.failed(3, code)
 }
 
-// AV-21, AV-50: added, moved by the death of its node, moved, stopped and removed by commands, each of which says what
-// is missing.
+// AV-21, AV-50: a workload is added and fails over when its node dies. Commands then move, stop and remove it, and each
+// command reports what is missing.
 // AV-3, with `a_cluster_of_one_host_runs_and_updates_a_strict_workload` and
 // `only_one_replica_on_named_nodes_may_have_data_devices_or_shared_pids`.
 #[test]
@@ -67,7 +68,7 @@ fn a_workload_runs_on_one_node_whatever_happens() {
     let added = hosts.say(0, &add).done();
     assert_eq!(node_of(&added), "fra-1", "{added}");
 
-    // The node's process is killed, as by a crash. Its keeper stops the replica in time, and another node takes over.
+    // Kill the node's process to simulate a crash. Its keeper stops the replica in time, and another node takes over.
     hosts.signal(1, Signal::KILL);
     let killed = Instant::now();
     let moved = hosts.until(0, "workload show api", |workload| node_of(workload) == "par-1");
@@ -77,7 +78,7 @@ fn a_workload_runs_on_one_node_whatever_happens() {
         workload["status"]["candidates"][0]["obstacle"] == "it is unreachable"
     });
     refused(hosts.say(0, "workload move api fra-1"), "AVAILABILITY_NODE_UNFIT");
-    // A drain with nowhere to go says why.
+    // A drain that has no destination explains why.
     let drained = hosts.say(0, "node drain par-1");
     assert!(drained.text.contains("fra-1: it is unreachable"), "{}", drained.text);
     refused(drained, "AVAILABILITY_NO_SPARE");
@@ -85,7 +86,7 @@ fn a_workload_runs_on_one_node_whatever_happens() {
     let explained = hosts.say(0, "workload explain api").done();
     assert!(explained["nodes"][0]["why"].as_str().unwrap().contains("fra-1 is preferred"), "{explained}");
     assert_eq!(explained["plan"]["leader"], "ams-1", "{explained}");
-    // A node without a vote knows it too.
+    // A node that does not vote also knows this.
     hosts.until(1, "workload list", |page| {
         page["workloads"][0]["copies"][0]["node"] == "par-1" && page["workloads"][0]["state"] == "running"
     });
@@ -94,7 +95,7 @@ fn a_workload_runs_on_one_node_whatever_happens() {
     assert_eq!(hosts.say(0, "workload logs api").done()["logs"][0]["node"], "par-1", "they come from where it runs");
     hosts.say(0, "workload logs api --on ams-1").failed(3, "LOGS_ABSENT");
 
-    // Whatever is refused says how it is done.
+    // Every rejection includes a hint for how to proceed.
     hosts.until(0, "workload show api", |workload| workload["status"]["next"] == "fra-1");
     let hint = refused(hosts.say(2, "leave --yes"), "NODE_HAS_WORKLOADS");
     assert_eq!(node_of(&hosts.say(0, &advised(&hint, "node drain")).done()["moved"][0]), "fra-1");
@@ -130,7 +131,7 @@ fn a_workload_runs_on_one_node_whatever_happens() {
     assert_eq!(node_of(&changed), "ams-1", "another program starts where the old one was");
     let hint = refused(hosts.say(0, "workload remove api --yes"), "AVAILABILITY_NOT_STOPPED");
     hosts.say(0, &advised(&hint, "workload stop")).done();
-    // A node that is no control node gives the leader's reason too.
+    // A node that is not a control node also reports the leader's reason.
     for host in [0, 1] {
         let plan = hosts
             .until(host, "explain api", |plan| plan["reason"] == "The workload is stopped until somebody starts it.");
@@ -155,7 +156,7 @@ fn a_workload_runs_on_one_node_whatever_happens() {
     assert_eq!(doubles, "", "two replicas ran at once");
 }
 
-/// A program that needs as many seconds to save as its file `needs` says, and holds a lock until then.
+/// A program that takes as many seconds to save as the file `needs` specifies, and holds a lock until it is done.
 const SAVER: &str = "#!/bin/sh
 exec 9>DIR/lock
 flock -n 9 || echo \"epoch $POSTROAD_EPOCH\" >>DIR/doubles
@@ -164,14 +165,14 @@ trap 'printf saving; sleep $(cat DIR/needs); echo $POSTROAD_EPOCH >>DIR/saved; e
 while :; do sleep 0.1; done
 ";
 
-// A planned stop waits for the program beyond its lease, and a kill is said.
+// A planned stop waits for the program even beyond its lease, and a kill is reported.
 #[test]
 fn a_slow_program_gets_its_time_to_stop() {
     let mut hosts = cluster(SAVER);
     join_relays(&mut hosts);
     let needs = |seconds: &str| fs::write(hosts.path("needs"), seconds).unwrap();
     let saved = || fs::read_to_string(hosts.path("saved")).unwrap_or_default().lines().count();
-    // A replica counts as running before its shell has set the trap, and would end without saving until then.
+    // A replica counts as running before its shell has set the trap, and until then it would exit without saving.
     let await_trap = || eventually("the new replica handles SIGTERM", || fs::remove_file(hosts.path("ready")).is_ok());
     let warned = |line: &str| {
         let said = hosts.say(0, line);
@@ -194,7 +195,7 @@ fn a_slow_program_gets_its_time_to_stop() {
     assert!(warnings.contains("par-1 did not stop in time") && warnings.contains("killed 1 s after"), "{warnings}");
     assert_eq!((stopped["status"]["killed"][0]["node"].as_str(), saved()), (Some("par-1"), 2));
     assert_eq!(hosts.say(1, "workload show api").done()["status"]["killed"], stopped["status"]["killed"]);
-    // Its last words have no line end.
+    // Its last output has no trailing newline.
     hosts.until(0, "workload logs api", |data| {
         let lines = data["logs"][0]["lines"].as_array().unwrap();
         data["logs"][0]["node"] == "par-1" && lines.last().is_some_and(|line| line == "saving")
@@ -214,7 +215,7 @@ fn a_slow_program_gets_its_time_to_stop() {
             &format!("workload add web --run {} --on par-1 --on ams-1 --mode available", hosts.path("api").display()),
         )
         .done();
-    // The relays of the other two hosts would let a spare step in for the only control node.
+    // The relays on the other two hosts would allow a spare to take over from the only control node.
     hosts.until(2, "workload show web", |workload| workload["status"]["single_points"] == serde_json::json!([]));
     await_trap();
     assert_eq!((warned("workload stop web").1, saved()), ("[]".to_owned(), 4));
@@ -222,20 +223,20 @@ fn a_slow_program_gets_its_time_to_stop() {
     assert_eq!(logs["logs"][0]["node"], "par-1", "{logs}");
 }
 
-/// The nodes whose replicas serve.
+/// Returns the nodes whose replicas are serving.
 fn serving(workload: &Value) -> Vec<&str> {
     let replicas = workload["status"]["copies"].as_array().into_iter().flatten();
     replicas.filter(|replica| replica["obstacle"].is_null()).filter_map(|replica| replica["node"].as_str()).collect()
 }
 
-// Several replicas share the requests, and none is lost while they are replaced one after the other, nor when a host is
-// cut off.
+// Several replicas share the requests. No request is lost while they are replaced one at a time, or when a host is
+// partitioned.
 #[test]
 fn several_replicas_share_the_work() {
     let Some(_) = programs::find(&["python3", "hostname", "ip"]) else { return };
     let Some(hosts) = Hosts::apart(NAMES.len()) else { return };
     let networks = hosts.networks();
-    // It answers with the last part of its host's address.
+    // The server responds with the last part of its host's address.
     let address = "subprocess.check_output(['hostname', '-I'], text=True).split()[0].split('.')[-1]";
     let server = SERVER.replace("os.environ['POSTROAD_EPOCH']", address).replace("import ", "import subprocess, ");
     let mut hosts = cluster_on(hosts, &server);
@@ -284,7 +285,7 @@ fn several_replicas_share_the_work() {
     is_over.store(true, Ordering::Relaxed);
     let (longest, lost) = client.join().unwrap();
     println!("the longest answer took {longest:?}");
-    // One may be under way on the host whose cable is pulled.
+    // One request may be in flight on the host that is disconnected.
     assert!(lost <= 1 && longest < Duration::from_secs(12), "{lost} lost, {longest:?}");
 
     refused(hosts.say(0, "workload move api ams-1"), "AVAILABILITY_SEVERAL_COPIES");
@@ -310,7 +311,7 @@ fn several_replicas_share_the_work() {
     [0, 1].into_iter().for_each(ended);
 }
 
-// A client that asks all the time notices the death of the node as one long answer, and no error.
+// A client that sends requests continuously sees the node's death as one slow response, not as an error.
 #[test]
 fn requests_reach_the_replica_wherever_it_runs() {
     let Some(_) = programs::find(&["python3"]) else { return };
@@ -344,7 +345,7 @@ fn requests_reach_the_replica_wherever_it_runs() {
     assert!(last > first && longest < Duration::from_secs(12), "{longest:?}");
 }
 
-// A program that cannot run is a problem of the cluster, with the system's reason.
+// A program that cannot run is reported as a cluster problem, with the operating system's error.
 #[test]
 fn a_program_that_is_not_there_is_said() {
     let mut hosts = cluster(PROGRAM);

@@ -1,6 +1,8 @@
-//! While hosts are cut off at random, replicas of a workload write into one file, and never two at a time.
+//! Partitions hosts at random while the replicas of a workload write to one file. Two replicas must never write at the
+//! same time.
 //!
-//! `POSTROAD_CUTS=100` takes half an hour, and finds what needs more accidents than a test of each change can have.
+//! `POSTROAD_CUTS=100` takes half an hour, and finds bugs that need more failures than a run for every change can
+//! afford.
 
 use std::{fs, thread::sleep, time::Duration};
 
@@ -12,12 +14,12 @@ use postroad_test_support::{
 };
 use rustix::process::{Pid, Signal, kill_process};
 
-/// Writes its epoch ten times a second. The system keeps the order.
+/// A program that appends its epoch to a file ten times a second. The kernel preserves the order of the writes.
 const WRITER: &str = "#!/bin/sh
 while :; do echo \"$POSTROAD_EPOCH\" >>DIR/epochs; sleep 0.1; done
 ";
 
-/// The same accidents in each run.
+/// A deterministic generator, so that every run has the same failures.
 struct Random(u64);
 
 impl Random {
@@ -31,7 +33,7 @@ impl Random {
     }
 }
 
-/// Pulls a host's cable, or has its firewall drop what comes from one or both of the others.
+/// Disconnects a host, or makes its firewall drop packets from one or both of the other hosts.
 fn cut(networks: Networks, host: usize, random: &mut Random) {
     let others: Vec<usize> = (0..NAMES.len()).filter(|other| *other != host).collect();
     match random.below(4) {
@@ -59,7 +61,8 @@ fn two_replicas_never_write() {
     join_relays(&mut hosts);
     let add = format!("workload add api --run {} --on fra-1 --on par-1 --on ams-1", hosts.path("api").display());
     let added = hosts.say(0, &add).done();
-    // The first one hits the replica, so that it moves at least once. Its keeper stands still meanwhile.
+    // The first cut hits the replica's host, so that the replica moves at least once. Its keeper is paused during the
+    // cut.
     let mut host = NAMES.iter().position(|name| *name == node_of(&added)).expect("it runs");
     let mut random = Random(9);
     sleep(Duration::from_secs(5));

@@ -1,4 +1,4 @@
-//! Redis, nginx and gunicorn as workloads, without a shell around them.
+//! Runs Redis, nginx and gunicorn as workloads, without a shell wrapper.
 
 use std::{
     fs,
@@ -32,7 +32,7 @@ struct Server {
 }
 
 impl Server {
-    /// `keys` go into the node's `[workload]`.
+    /// `keys` are added to the node's `[workload]` section.
     fn start(keys: &str) -> Self {
         let mut hosts = Hosts::new(1);
         hosts.configure(0, &format!("[workload]\nrun = \"on\"\n{keys}"));
@@ -52,7 +52,7 @@ impl Server {
         fs::set_permissions(self.path(name), fs::Permissions::from_mode(0o644)).unwrap();
     }
 
-    /// Adds the workload, and returns what the command says if it fails.
+    /// Adds the workload. If that fails, the error contains the command's output.
     fn add(&self, run: &str, flags: &[&str]) -> Result<(), String> {
         let (port, workdir) = (self.port.to_string(), self.path(""));
         let add = ["workload", "add", "app", "--on", "ams-1", "--mode", "available", "--prove-after", "1"];
@@ -66,7 +66,7 @@ impl Server {
         fs::read_to_string(self.hosts.path("data-0/workloads/app.log")).unwrap_or_default()
     }
 
-    /// The keepers that run, by their records.
+    /// Returns the running keepers, according to their records.
     fn keepers(&self) -> Vec<i32> {
         let files = fs::read_dir(self.hosts.path("data-0/workloads")).into_iter().flatten().flatten();
         let records = files.filter(|file| file.path().extension().is_some_and(|ending| ending == "json"));
@@ -93,7 +93,7 @@ impl Server {
         assert_eq!(self.keepers(), keepers);
     }
 
-    /// Stops the workload, whose program must write these words then.
+    /// Stops the workload, and asserts that its program writes `words` when it stops.
     fn stop(&self, words: &str) {
         self.hosts.say(0, "workload stop app").done();
         eventually(&format!("it has stopped with {words}"), || {
@@ -103,7 +103,7 @@ impl Server {
 }
 
 impl Drop for Server {
-    /// After a failure the replica would outlive its node by minutes.
+    /// Stops the keepers, because after a test failure the replica would otherwise outlive its node by minutes.
     fn drop(&mut self) {
         if std::thread::panicking() {
             eprintln!("{}\n{}", self.output(), self.hosts.log(0));
@@ -115,7 +115,7 @@ impl Drop for Server {
     }
 }
 
-/// The user of a workload that does not need root.
+/// Returns the user for a workload that does not need root.
 fn ordinary_user() -> u32 {
     if geteuid().is_root() { NOBODY } else { geteuid().as_raw() }
 }
@@ -185,7 +185,7 @@ fn a_gunicorn_application_has_its_directory_user_and_environment_file() {
 #[test]
 fn a_host_runs_no_user_that_its_configuration_leaves_out() {
     let server = Server::start("users = \"4000001, 4000002\"\n");
-    // Whether the command waits long enough to see the failure is not the point here.
+    // It does not matter here whether the command waits long enough to see the failure.
     let _ = server.add("/bin/echo started", &[]);
     let is_refused = |workload: &Value| workload.to_string().contains("workload.users of this host does not allow");
     server.hosts.until(0, "workload show app", is_refused);

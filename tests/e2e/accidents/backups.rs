@@ -1,4 +1,4 @@
-//! Backups as a script takes them, and what the report of their restore says.
+//! Taking backups from a script, and the report after restoring them.
 
 use std::{fs, io::Write as _, process::Stdio};
 

@@ -1,4 +1,4 @@
-//! The console in a terminal, driven and captured by tmux.
+//! Tests the terminal console, using tmux to send keys and capture the screen.
 
 use std::{
     fs,
@@ -24,7 +24,8 @@ impl Pane {
 
     fn run(name: &str, command: &str) -> Self {
         let pane = Self(format!("postroad-test-{}-{name}", std::process::id()));
-        // High enough for the state of a busy relay and its first message: the page scrolls to the selected row.
+        // The window must be tall enough for a busy relay's state and its first message, because the page scrolls to
+        // the selected row.
         pane.tmux(&["new-session", "-d", "-s", "console", "-x", "140", "-y", "200", command]);
         pane
     }
@@ -42,8 +43,9 @@ impl Pane {
         self.until(text, |screen| screen.contains(text));
     }
 
-    /// Waits for a screen that the previous one cannot be taken for: a key does nothing while its page is still empty.
-    /// tmux also captures frames that are half drawn, so a missing text never tells two pages apart.
+    /// Waits for a screen that cannot be confused with the previous one, because keys have no effect while a page is
+    /// still empty. tmux also captures half-drawn frames, so the absence of a text is never enough to tell two pages
+    /// apart.
     pub(super) fn until(&self, what: &str, is: impl Fn(&str) -> bool) {
         let mut last = String::new();
         let until = Instant::now() + PATIENCE;
@@ -65,21 +67,22 @@ fn console_command(fleet: &DemoFleet, node: &str) -> String {
     format!("{} --data {} console", paths::program(), fleet.directory.join(node).display())
 }
 
-/// Whether the title of the list of actors counts only some of them, as in "web: 7 of 34 actors, by busy".
+/// Returns whether the title of the actor list shows a filtered count, as in "web: 7 of 34 actors, by busy".
 fn lists_only_some_actors(screen: &str) -> bool {
     let Some((title, _)) = screen.split_once(" actors, by ") else { return false };
     let Some((_, counts)) = title.rsplit_once(": ") else { return false };
     counts.split_once(" of ").is_some_and(|(found, total)| found != total)
 }
 
-/// The console in a terminal, by its keys.
+/// Navigates the terminal console with the keyboard.
 pub(crate) fn reads(fleet: &DemoFleet) {
     let pane = Pane::open(fleet, "control-1");
     pane.shows("It survives the loss of any one host");
     pane.shows("control-2");
     pane.keys(&["?"]);
     pane.shows("any key closes this");
-    // A terminal reads an escape right before a key as that key with Alt, so the next key waits for its effect.
+    // A terminal interprets Escape immediately followed by a key as Alt plus that key, so wait for Escape to take
+    // effect first.
     pane.keys(&["Escape"]);
     pane.until("the page without help", |screen| screen.contains("control-2") && !screen.contains("any key closes"));
     pane.keys(&["2"]);
@@ -94,14 +97,14 @@ pub(crate) fn reads(fleet: &DemoFleet) {
     pane.shows("Messages");
     pane.keys(&["["]);
     pane.shows("State after event");
-    // To the messages, which are below the state.
+    // Follow the trace of a message. The messages are listed below the state.
     pane.keys(&["t"]);
     pane.shows("steps on");
     pane.keys(&["Escape"]);
     pane.until("the actor again", |screen| screen.contains("Messages") && !screen.contains("steps on"));
     pane.keys(&["3"]);
     pane.shows("below it");
-    // The selected branch opens and closes.
+    // The selected branch can be collapsed and expanded.
     pane.keys(&["h"]);
     pane.shows("▸ node");
     pane.keys(&["l"]);
@@ -117,11 +120,11 @@ pub(crate) fn reads(fleet: &DemoFleet) {
     eventually("q leaves", || !pane.tmux(&["list-sessions"]).contains("console"));
 }
 
-/// Under `su -c`, a terminal closes without a signal to the console.
+/// Under `su -c`, the console gets no signal when its terminal closes.
 pub(crate) fn ends_with_its_terminal(fleet: &DemoFleet) {
     let status = fleet.directory.join("console-status");
     let console = console_command(fleet, "control-1");
-    // The limit of CPU time ends a console that spins.
+    // The CPU time limit kills the console if it spins.
     let pane = Pane::run("closed", &format!("trap '' HUP; ulimit -t 20; {console}; echo $? > {}", status.display()));
     pane.shows("control-2");
     drop(pane);

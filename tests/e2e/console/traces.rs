@@ -1,4 +1,4 @@
-//! What actors have done: the trace of a request, past states, and recordings that replay.
+//! Tests the history of actors: request traces, past states, and replayable recordings.
 
 use std::{path::Path, process::Command};
 
@@ -12,15 +12,15 @@ use postroad_test_support::{
 };
 use serde_json::Value;
 
-/// The steps of a trace, as node, place and kind.
+/// Returns the steps of a trace as node, place and kind.
 fn steps(page: &Value) -> Vec<(String, String, String)> {
     let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
     let steps = page["data"]["steps"].as_array().unwrap();
     steps.iter().map(|step| (text(&step["node"]), text(&step["place"]), text(&step["kind"]))).collect()
 }
 
-/// One request across nodes: a new link, from the command to the listener on another node, and a message of a
-/// relay's session. Returns the trace of the link.
+/// Follows requests across nodes: a new link, from the command to the listener on another node, and a message in a
+/// relay session. Returns the link's trace ID.
 pub(super) fn followed(fleet: &DemoFleet, console: &str) -> String {
     let port = ports::free_port();
     let from = format!("web=127.0.0.1:{port}");
@@ -39,7 +39,7 @@ pub(super) fn followed(fleet: &DemoFleet, console: &str) -> String {
         let came = wanted.iter().all(|(node, place, kind)| {
             steps.iter().any(|(of, at, what)| (of.as_str(), at.as_str(), what.as_str()) == (*node, *place, *kind))
         });
-        // Each control node applies it, sooner or later.
+        // Each control node eventually applies the change.
         came && steps.iter().filter(|(_, _, what)| what.contains("apply link_add")).count() == 3
             && page["data"]["silent"] == Value::Array(Vec::new())
     });
@@ -47,18 +47,18 @@ pub(super) fn followed(fleet: &DemoFleet, console: &str) -> String {
     let is = |value: &Value, text: &str| value.as_str().is_some_and(|value| value.contains(text));
     assert!(steps.iter().any(|step| step["place"] == "group" && is(&step["kind"], "propose link_add")), "{page}");
     assert!(steps.iter().any(|step| step["place"] == "node/leader"), "the leader's actor hears of it: {page}");
-    // Steps name their cause, and are in the order of time.
+    // Steps refer to their cause and are in chronological order.
     let listening = steps.iter().find(|step| step["kind"] == "listening").unwrap();
     assert!(listening["cause"].is_number() && listening["took_us"].is_number(), "{listening}");
     let times: Vec<u64> = steps.iter().map(|step| step["after_us"].as_u64().unwrap()).collect();
     assert!(times.is_sorted(), "{times:?}");
-    // The command prints the same on any node, in the same JSON. A node that takes a second to answer is left out.
+    // The command prints the same JSON on any node. It omits a node that takes a second to respond.
     eventually("the command shows the steps", || {
         let told = fleet.run("web", &["trace", &trace]);
         assert_eq!((&told["version"], &told["data"]["id"]), (&Value::from(1), &Value::from(trace.as_str())));
         told["data"]["steps"].as_array().unwrap().len() >= wanted.len()
     });
-    // Every message has a trace, and a ping's crosses to the relay.
+    // Every message has a trace, and the trace of a ping continues on the relay.
     eventually("the trace of a ping has both of its nodes", || {
         let actor = json(console, "/actor/node/sessions/relay-1?node=web");
         let messages = actor["data"]["messages"].as_array().unwrap();
@@ -72,7 +72,7 @@ pub(super) fn followed(fleet: &DemoFleet, console: &str) -> String {
     trace
 }
 
-/// The recording of an actor, replayed by the simulations' own program.
+/// Replays an actor's recording with the `simulations` binary.
 pub(super) fn replayed(fleet: &DemoFleet, console: &str) {
     let simulations = Path::new(paths::program()).with_file_name("simulations");
     if !simulations.exists() {
@@ -102,7 +102,7 @@ pub(super) fn replayed(fleet: &DemoFleet, console: &str) {
         let last = saved["data"]["last"].as_u64().unwrap();
         assert!(last == 0 || text.contains(&format!("#{last} ")), "{path} of {node} is played to its end: {text}");
     }
-    // The browser's link saves the same kind of file, for any state that can be shown.
+    // The download link in the browser produces the same kind of file, for any state that can be shown.
     let known = json(console, "/actor/node/control?node=web")["data"]["known"].clone();
     let at = known[0].as_u64().unwrap() + 2;
     let (status, head, body) = request(console, "GET", &format!("/recording/node/control?node=web&at={at}"), "");
@@ -111,14 +111,15 @@ pub(super) fn replayed(fleet: &DemoFleet, console: &str) {
     std::fs::write(&file, &body).unwrap();
     let (good, text) = replay(&file);
     assert!(good && text.contains(&format!("#{at} ")), "{text}");
-    // A changed recording is detected.
+    // A modified recording is detected.
     let mut changed: Value = serde_json::from_str(&body).unwrap();
     changed["behavior"] = Value::from("relay");
     std::fs::write(&file, changed.to_string()).unwrap();
     assert!(!replay(&file).0, "what is no recording of a relay does not play as one");
 }
 
-/// The state after each message, recomputed from the journal, by keys and by the slider.
+/// Steps through the state after each message, which is recomputed from the journal, using both the keyboard and the
+/// slider.
 pub(super) fn time_travel(browser: &mut Browser, console: &str) {
     browser.open(&format!("{console}/actor/node/control?node=web"));
     eventually("the slider is there", || {
@@ -144,7 +145,7 @@ pub(super) fn time_travel(browser: &mut Browser, console: &str) {
     );
 }
 
-/// A message is followed by a click on an actor's page, and each step links back to its actor.
+/// Clicking a message on an actor's page opens its trace, and each step links back to its actor.
 pub(super) fn timeline(browser: &mut Browser, console: &str, trace: &str) {
     browser.open(&format!("{console}/trace/{trace}"));
     eventually("the timeline is drawn", || {
@@ -165,7 +166,7 @@ pub(super) fn timeline(browser: &mut Browser, console: &str, trace: &str) {
     eventually("f follows the marked message", || browser.text("return location.pathname").starts_with("/trace/"));
     assert!(browser.number("return window.here || 0") > 0.0, "the page was not reloaded");
     let id = browser.text("return location.pathname").trim_start_matches("/trace/").to_owned();
-    // One script does both, since an update of the live page empties a field that has no focus.
+    // Do both in one script, because a refresh of the live page clears a field that does not have focus.
     browser.run(&format!(
         "document.querySelector('input[name=id]').value = '{trace}'; \
          document.querySelector('form[action=\"/trace\"] button').click()"

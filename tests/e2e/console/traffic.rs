@@ -1,4 +1,4 @@
-//! The pages Links and Balancers: a link under load, a link whose target fails, and a database balancer.
+//! Tests the Links and Balancers pages with a link under load, a link whose target fails, and a database balancer.
 
 use std::{fs, io::Read as _, net::TcpStream};
 
@@ -15,18 +15,18 @@ use serde_json::{Value, json};
 
 use super::{check_pages, terminal::Pane};
 
-/// What a database reports as its role. The balancer quotes it.
+/// Markup that a database reports as its role, and that the balancer displays.
 const MARKUP: &str = "<img src=x id=made>";
 
 /// The links and the balancer of these tests. The databases stop when this is dropped.
 pub(super) struct Traffic {
-    /// Where the link with the failing target listens.
+    /// The listen address of the link whose target fails.
     broken: String,
     target: String,
     _databases: [MysqlNode; 3],
 }
 
-/// The row of a page's list that has this name.
+/// Returns the row with this name from a page's list.
 fn row(console: &str, list: &str, name: &str) -> Value {
     let page = json(console, &format!("/{list}"));
     page["data"][list].as_array().unwrap().iter().find(|row| row["name"] == name).cloned().unwrap_or_default()
@@ -59,7 +59,7 @@ impl Traffic {
         fs::write(fleet.directory.join("orders.toml"), file).unwrap();
         let config = fleet.directory.join("ams.toml");
         fs::write(&config, fs::read_to_string(&config).unwrap() + "\n[balancers]\norders = \"orders.toml\"\n").unwrap();
-        // The demonstration restarts the node, which then reads its new configuration.
+        // The demo restarts the node, which then reads its new configuration.
         kill_process(fleet.pid_of("ams"), Signal::KILL).unwrap();
         let databases = [("n1", "PRIMARY", "n2"), ("n2", "SECONDARY", ""), ("n3", MARKUP, "")]
             .map(|(id, role, replicas)| MysqlNode::start(id, role, replicas));
@@ -75,7 +75,7 @@ impl Traffic {
         Self { broken, target, _databases: databases }
     }
 
-    /// A target counts as failing only for a while after a connection has failed.
+    /// A target only counts as failing for a limited time after a failed connection.
     fn fail_again(&self) {
         if let Ok(mut stream) = TcpStream::connect(&self.broken) {
             stream.set_read_timeout(Some(PATIENCE)).unwrap();
@@ -83,7 +83,7 @@ impl Traffic {
         }
     }
 
-    /// A control node and a relay that is no end of any link show the same fleet.
+    /// A control node and a relay that is not an end of any link show the same view of the cluster.
     pub(super) fn for_scripts(&self, fleet: &DemoFleet) {
         for console in [fleet.console.clone(), fleet.console_of("par")] {
             let files = row_until(&console, "links", "files", |link| {
@@ -109,7 +109,7 @@ impl Traffic {
             });
             assert_eq!((&orders["node"], &orders["state"]), (&json!("ams"), &json!("degraded")), "{orders}");
         }
-        // A node that is not a control node says how little it knows by itself.
+        // A node that is not a control node states that its own view is limited.
         eventually("web shows its own end", || {
             let (status, _, body) = request(&fleet.console, "GET", "/links?node=web&q=files", "");
             status == 200 && body.contains("only the links of web") && body.contains("no recent report from db")

@@ -1,4 +1,4 @@
-//! Open flows on relays that are drained and rebalanced.
+//! Tests open flows while their relays are drained and rebalanced.
 
 use std::{
     io::{Read, Write},
@@ -15,12 +15,12 @@ use postroad_test_support::{
 };
 use serde_json::Value;
 
-/// Leaves all flows on one relay, by draining the others: nothing moves back by itself.
+/// Concentrates all flows on one relay by draining the others. Flows do not move back automatically.
 fn pile_up(fleet: &DemoFleet) {
     let others = ["control-2", "control-3", "fra", "ams", "par"];
     for (verb, relays) in [("drain", &others[..]), ("resume", &others[..])] {
         for relay in relays {
-            // A new leader has no report of every relay yet, and says so.
+            // A new leader may not have a report from every relay yet, and returns an error in that case.
             let mut changed = Value::Null;
             eventually("the leader knows the relay", || {
                 changed = fleet.run("control-2", &["relay", verb, relay]);
@@ -31,10 +31,10 @@ fn pile_up(fleet: &DemoFleet) {
     }
 }
 
-/// Moves flows off the relay that has all of them. Returns false if no such move is planned for a while.
+/// Moves flows off the relay that carries all of them. Returns `false` if no such move is planned in time.
 fn rebalance_pile(fleet: &DemoFleet) -> bool {
     let began = Instant::now();
-    // The leader's reports are some seconds old.
+    // The leader's reports are a few seconds old.
     while began.elapsed() < PATIENCE / 4 {
         let plan = fleet.run("control-2", &["relay", "rebalance", "--dry-run"]);
         let planned = plan["data"]["moves"].as_array().unwrap_or_else(|| panic!("{plan}"));
@@ -42,7 +42,7 @@ fn rebalance_pile(fleet: &DemoFleet) -> bool {
         if planned.iter().any(|next| next["from"] == "control-1" && next["flows"] == 6) {
             let done = fleet.run("control-2", &["relay", "rebalance"]);
             let moves = done["data"]["moves"].as_array().unwrap_or_else(|| panic!("{done}"));
-            // A surplus circuit may have been closed since, and a probe may have been late.
+            // A surplus circuit may have been closed in the meantime, or a probe may have been late.
             let warned = done["warnings"].as_array().unwrap();
             let missed = moves.iter().filter(|next| next["done"] == false).count();
             let is_explained = |warning: &Value| {
@@ -58,8 +58,8 @@ fn rebalance_pile(fleet: &DemoFleet) -> bool {
     false
 }
 
-/// Flows continue while their relays are drained and rebalanced. Which circuit goes where, and that it stays there,
-/// depends on round trips, so `simulations/tests/worlds/rebalance.rs` shows that.
+/// Flows continue while their relays are drained and rebalanced. Where each circuit goes, and whether it stays there,
+/// depends on round-trip times, so that is tested in `simulations/tests/worlds/rebalance.rs`.
 pub(super) fn rebalanced(fleet: &DemoFleet) {
     let target = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let to = format!("db={}", target.local_addr().unwrap());

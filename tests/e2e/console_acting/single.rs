@@ -1,4 +1,4 @@
-//! The console of a single node: what its actions need, and what readers on other machines need.
+//! Tests the console of a single node: the requirements for actions, and for read access from other machines.
 
 use std::{
     net::TcpStream,
@@ -74,7 +74,7 @@ impl Single {
         if let Some(mut process) = self.process.take() {
             process.kill().unwrap();
             process.wait().unwrap();
-            // The worker has the listener too, and outlives its supervisor for a moment.
+            // The worker also holds the listener, and briefly outlives its supervisor.
             eventually("the old worker has ended", || TcpStream::connect(&address).is_err());
         }
         let mut command = self.command("127.0.0.1:0");
@@ -140,9 +140,9 @@ fn actions_need_a_token_and_a_reason() {
     }
 }
 
-/// An address of this host other than loopback.
+/// Returns a non-loopback address of this host.
 fn outside_address() -> Option<std::net::Ipv4Addr> {
-    // Nothing is sent: the system only returns the source address.
+    // Nothing is sent. The kernel only selects the source address.
     let socket = std::net::UdpSocket::bind("0.0.0.0:0").ok()?;
     socket.connect("192.0.2.1:9").ok()?;
     match socket.local_addr().ok()?.ip() {
@@ -151,7 +151,7 @@ fn outside_address() -> Option<std::net::Ipv4Addr> {
     }
 }
 
-/// A page by `curl`, as from another machine; its status and body.
+/// Fetches a page with `curl`, as another machine would, and returns the status and the body.
 fn curl(arguments: &[&str]) -> (u16, String) {
     let output =
         Command::new("curl").args(["-sk", "-m", "30", "-w", "\n%{http_code}"]).args(arguments).output().unwrap();
@@ -175,7 +175,7 @@ fn other_machines_need_a_token_and_tls_to_read() {
         let output = command.output().unwrap();
         (output.status.success(), String::from_utf8_lossy(&output.stderr).into_owned())
     };
-    // Without TLS an open address is refused, by the node itself.
+    // The node refuses to listen on a public address without TLS.
     let mut open = single.command("127.0.0.1:0");
     open.env("POSTROAD_CONSOLE_LISTEN", format!("0.0.0.0:{port}")).arg("node");
     let (good, text) = run(&mut open);
@@ -199,7 +199,7 @@ fn other_machines_need_a_token_and_tls_to_read() {
         &certificate,
     ]));
     assert!(made.0, "{}", made.1);
-    // A key that others may read is refused.
+    // A private key that other users can read is rejected.
     let mode = |mode: u32| {
         use std::os::unix::fs::PermissionsExt as _;
         std::fs::set_permissions(&key, std::fs::Permissions::from_mode(mode)).unwrap();
@@ -226,7 +226,7 @@ fn other_machines_need_a_token_and_tls_to_read() {
     eventually("the console listens", || TcpStream::connect(format!("127.0.0.1:{port}")).is_ok());
     let there = format!("https://{outside}:{port}");
     let here = format!("https://127.0.0.1:{port}/");
-    // Only loopback is open, and only for its own names.
+    // Only loopback needs no token, and only with its own host names.
     assert_eq!(curl(&[&here]).0, 200);
     assert_eq!(curl(&["-H", "Host: evil.example", &here]).0, 403);
     let page = format!("{there}/actors");
@@ -234,13 +234,13 @@ fn other_machines_need_a_token_and_tls_to_read() {
     assert_eq!((status, body.contains("TOKEN_MISSING")), (401, true), "{body}");
     assert_eq!(curl(&["-H", "Authorization: Bearer guess", &page]).0, 401);
     assert_eq!(curl(&["-H", &format!("Authorization: Bearer {reads}"), &page]).0, 200);
-    // As a browser asks for it, by whatever name the host is called there.
+    // Authenticate as a browser would, using whichever name the browser has for the host.
     let (status, body) = curl(&["-u", &format!("ann:{reads}"), "-H", "Host: ams.example:9440", &page]);
     assert_eq!((status, body.contains("node/relay")), (200, true), "{body}");
     assert_eq!(curl(&["-u", &format!("ann:{reads}"), &format!("{there}/metrics")]).0, 200);
     assert_eq!(curl(&[&format!("{there}/metrics")]).0, 401);
     assert_eq!(curl(&[&format!("{there}/live/")]).0, 401);
-    // A token for reading allows no actions, from any address.
+    // A read-only token allows no actions, from any address.
     let action = |door: &str, form: &str| {
         let origin = format!("Origin: {there}");
         let data = format!("do=restart&what=node/control&reason=from+afar&token={form}");
@@ -253,6 +253,6 @@ fn other_machines_need_a_token_and_tls_to_read() {
     assert_eq!(action(&reads, &acts).0, 303);
     // The actor may still be restarting.
     eventually("a token that acts opens the door too", || action(&acts, &acts).0 == 303);
-    // Without TLS there is no answer at all.
+    // Without TLS, there is no response at all.
     assert_eq!(curl(&[&format!("http://{outside}:{port}/")]).0, 0);
 }

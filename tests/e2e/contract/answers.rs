@@ -1,5 +1,5 @@
-//! This release's commands against what nodes of earlier releases have answered, and against what later ones may answer.
-//! `tests/release/commands.rs` records the answers.
+//! Runs this release's commands against recorded responses from nodes of earlier releases, and against responses that
+//! later releases might send. `tests/release/commands.rs` records the responses.
 
 use std::{
     fs,
@@ -23,7 +23,8 @@ fn recorded(release: &str) -> Vec<Recorded> {
     text.lines().map(|line| serde_json::from_str(line).unwrap()).collect()
 }
 
-/// Runs a command against a node that has only these answers. Returns what it printed, and the requests that it sent.
+/// Runs a command against a mock node that only has these responses. Returns the command's output and the requests that
+/// it sent.
 fn run(line: &str, exchanges: &[Exchange]) -> (Output, Vec<String>) {
     let directory = tempfile::tempdir().unwrap();
     let socket = directory.path().join("api.sock");
@@ -33,7 +34,7 @@ fn run(line: &str, exchanges: &[Exchange]) -> (Output, Vec<String>) {
             let mut requests = Vec::new();
             for mut client in listener.incoming().flatten() {
                 let Ok(request) = Message::read(&mut BufReader::new(&client)) else { break };
-                // Earlier releases ignore a query that they do not know.
+                // Earlier releases ignore unknown query parameters.
                 let asked = format!("{} {}", request.word(0), request.word(1).trim_end_matches("?reports=settled"));
                 let known = exchanges.iter().find(|it| format!("{} {}", it.method, it.path) == asked);
                 let unknown = json!({ "error": { "code": "USAGE", "message": format!("the API has no {asked}") } });
@@ -70,17 +71,18 @@ fn commands_read_the_answers_of_every_earlier_release() {
     assert!(releases >= 5 && too_old > 0, "{releases} releases, {too_old} features that they lack");
 }
 
-/// Gives every object that is no map and no variant of an enum a field that this release does not know.
+/// Adds a field that this release does not know to every object, except maps and enum variants.
 fn add_unknown_fields(value: &mut Value) {
     match value {
         Value::Array(items) => items.iter_mut().for_each(add_unknown_fields),
         Value::Object(fields) => {
             let is_secret = fields.contains_key("version");
             let inner = fields.iter_mut().filter(|(key, _)| !(is_secret && *key == "target"));
-            // The keys of this map are the values of an enum, and no fields.
+            // The keys of this map are enum values, not field names.
             let inner = inner.filter(|(key, _)| *key != "by_state");
             inner.for_each(|(_, value)| add_unknown_fields(value));
-            // The value of another field suits a map whose keys are words, too.
+            // Reuse another field's value, so that the result is also valid if the object is a map whose keys look like
+            // field names.
             if let Some(other) = fields.values().next().cloned().filter(|_| fields.keys().all(|key| is_field(key))) {
                 fields.insert("of_a_later_release".to_owned(), other);
             }
@@ -102,7 +104,7 @@ fn commands_pass_over_unknown_fields() {
     }
 }
 
-/// The recorded answers for a command, with a change in the data of the first one.
+/// Returns the recorded responses for a command, after applying `change` to the data of the first one.
 fn changed(line: &str, change: impl FnOnce(&mut Value)) -> Vec<Exchange> {
     let mut exchanges = recorded("ce361c7.jsonl").into_iter().find(|it| it.line == line).unwrap().exchanges;
     change(&mut exchanges[0].answer["data"]);

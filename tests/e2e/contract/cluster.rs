@@ -1,4 +1,4 @@
-//! What only a running cluster shows: JSON, metrics, routes, settings and exit statuses.
+//! The parts of the contract that need a running cluster: JSON, metrics, routes, settings and exit statuses.
 
 use std::{
     collections::BTreeMap,
@@ -30,25 +30,27 @@ const ROUTES: &str = "routes.txt";
 const SETTINGS: &str = "settings.txt";
 const FILES: [&str; 6] = [API, COMMANDS, EXITS, METRICS, ROUTES, SETTINGS];
 
-/// The JSON of an old route is written down under the new one, which has the same handler.
+/// The JSON of an old route is recorded under the new route, which has the same handler.
 const ALIASES: [(&str, &str); 4] =
     [("/why", "/explain"), ("/vitals", "/stats"), ("/placements", "/circuits"), ("/trial", "/test")];
 
-/// A field is written down only if so many rounds in a row show it, since every later run has to find it.
+/// A field is only recorded if it appears in this many consecutive rounds, because every later run has to find it.
 const STEADY_ROUNDS: usize = 4;
 
 const BETWEEN_ROUNDS: Duration = Duration::from_secs(1);
 
-/// It has an item for 30 s after a node has counted a relay's failure, which may be less than a round of reading takes.
+/// This list has an entry for only 30 s after a node has counted a relay failure, and one round of reading may take
+/// longer than that.
 const FAILING_RELAYS: &str = "diagnose .overview.cards[].heard.stats.failing_relays[]";
 
-/// How often a relay is made to fail for that. An overloaded node may sit out a short failure, and then blames no relay.
+/// The maximum number of relay failures to simulate for that. An overloaded node may miss a short failure, in which
+/// case it blames no relay.
 const RELAY_FAILURES_MAX: usize = 8;
 
-/// How long a failure may take to show. An overloaded node checks its relays only every 20 s.
+/// How long a failure may take to appear. An overloaded node only checks its relays every 20 s.
 const FAILURE_SHOWS_WITHIN: Duration = Duration::from_secs(30);
 
-/// Lines by their file.
+/// Contract lines, by file.
 type Found = BTreeMap<&'static str, Lines>;
 
 fn nothing() -> Found {
@@ -64,7 +66,7 @@ fn merge(into: &mut Found, more: &Found) {
 fn take_all(tour: &mut Tour, section: &str) -> Found {
     let (shapes, mut found) = (Shapes::new(), nothing());
     for (step, mut outcome) in tour.take_all(section) {
-        // What is read while the cluster changes differs from run to run.
+        // Responses that are read while the cluster is changing differ from run to run.
         outcome.exchanges.retain(|exchange| section == "read" || exchange.method != "GET");
         if step.until.is_some() {
             outcome = Outcome { exchanges: outcome.exchanges, ..Outcome::default() };
@@ -110,7 +112,7 @@ fn note(shapes: &Shapes, step: &Step, outcome: &Outcome, found: &mut Found) {
     }
 }
 
-/// The words of a command before its arguments, as they were typed.
+/// Returns the words of a command that precede its arguments, as they were typed.
 fn command_name(words: &[&str]) -> String {
     let root = Cli::command();
     let names = words.iter().scan(&root, |command, word| {
@@ -120,7 +122,7 @@ fn command_name(words: &[&str]) -> String {
     names.collect::<Vec<_>>().join(" ")
 }
 
-/// A path with `{}` for each name in it, and `{*}` for the path of an actor.
+/// Returns the path with each name replaced by `{}`, and an actor path replaced by `{*}`.
 fn pattern(path: &str) -> String {
     let mut parts: Vec<&str> = Vec::new();
     for part in path.split('?').next().unwrap().split('/') {
@@ -134,7 +136,7 @@ fn pattern(path: &str) -> String {
     parts.join("/")
 }
 
-/// Asks the console and the admin ports for every address that they have or once had, and notes what kind of answer comes.
+/// Requests every current and former URL from the console and the admin ports, and records the kind of each response.
 fn addresses(tour: &Tour, found: &mut Lines) {
     let pages = PAGES.iter().map(|page| page.path.replace("PATH", "node/control").replace("ID", "{trace}"));
     let mut names: Vec<String> = pages.map(|path| format!("ams-1-console GET {path}")).collect();
@@ -156,7 +158,7 @@ fn addresses(tour: &Tour, found: &mut Lines) {
     }
 }
 
-/// Adds the settings that are listed, and those of the contract that can still be asked for by an old name.
+/// Adds the listed settings, plus the settings in the contract that are still available under an old name.
 fn settings(tour: &mut Tour, found: &mut Lines) {
     let mut ask = |line: String| tour.attempt(&Step { node: "ams-1".to_owned(), line, ..Step::default() }).json;
     for setting in ask("setting list".to_owned())["data"]["settings"].as_array().unwrap() {
@@ -169,8 +171,8 @@ fn settings(tour: &mut Tour, found: &mut Lines) {
     }
 }
 
-/// Makes a relay fail, and repeats `diagnose` alone until it has shown that. If it never does, the contract names the
-/// missing lines.
+/// Simulates a relay failure and repeats only `diagnose` until it reports the failure. If it never does, the contract
+/// check lists the missing lines.
 fn show_failing_relay(tour: &mut Tour, found: &mut Found) {
     let step = |node: &str, line: &str| Step { node: node.to_owned(), line: line.to_owned(), ..Step::default() };
     let failure = step("web-1", "link test link-1 --seconds 1 --kill-relay --yes");
@@ -190,7 +192,8 @@ fn show_failing_relay(tour: &mut Tour, found: &mut Found) {
     }
 }
 
-/// Whether the contract has a line that another round of reading may bring: one of a source that `round` has.
+/// Returns whether the contract has a missing line that another round of reading could find, which is the case if its
+/// source is part of `round`.
 fn is_incomplete(found: &Found, round: &Found) -> bool {
     [API, COMMANDS, EXITS, METRICS].into_iter().any(|file| {
         let is_read = |name: &str| match name.split_once(" .").or_else(|| name.split_once(" [")) {
@@ -207,7 +210,7 @@ fn keep_common(into: &mut Found, other: &Found) {
     }
 }
 
-/// The names that a file of the contract has to have, and lacks.
+/// Returns the names that a contract file must have but is missing.
 fn lacking(file: &str, steady: &Found, optional: &Optional) -> Vec<String> {
     let recorded = Lines::recorded(file);
     let mut names = recorded.lacks(&steady[file].promised());
@@ -215,12 +218,13 @@ fn lacking(file: &str, steady: &Found, optional: &Optional) -> Vec<String> {
     names
 }
 
-/// Whether lines are to be added, which takes more than one look.
+/// Returns whether lines need to be added, which requires more than one observation.
 fn has_news(steady: &Found, optional: &Optional) -> bool {
     lines::is_appending() || FILES.iter().any(|file| !lacking(file, steady, optional).is_empty())
 }
 
-/// Runs the tour on a new cluster. Returns all that it has shown, and the part that every round of reading has.
+/// Runs the tour on a new cluster. Returns everything that was observed, and the subset that appeared in every round of
+/// reading.
 fn observe(optional: &Optional) -> (Found, Found) {
     let is_own = super::other_program().is_none();
     let mut tour = Tour::new(super::program(), super::program());
@@ -258,7 +262,7 @@ fn json_metrics_routes_and_settings_stay() {
     let optional = Optional::of_sources();
     let (found, mut steady) = observe(&optional);
     if has_news(&steady, &optional) {
-        // What only one cluster shows is chance.
+        // Anything that appears in only one cluster is incidental.
         keep_common(&mut steady, &observe(&optional).1);
     }
     lines::hold(&FILES.map(|file| Findings {

@@ -1,4 +1,5 @@
-//! The codes of errors and problems with their exit statuses, and the environment variables that the sources name.
+//! The contract for error and problem codes and their exit statuses, and for the environment variables that appear in
+//! the source code.
 
 use std::path::Path;
 
@@ -14,7 +15,7 @@ fn statuses(kind: Kind) -> String {
 #[test]
 fn codes_keep_their_statuses() {
     if super::other_program().is_some() {
-        // Codes are read from the sources, and these are this build's.
+        // The codes are read from the source code, which only applies to this build.
         return;
     }
     let mut found = Lines::default();

@@ -1,4 +1,4 @@
-//! Commands with their flags, arguments, values and environment variables.
+//! The contract for commands and their flags, arguments, values and environment variables.
 
 use clap::CommandFactory as _;
 use postroad::cli::Cli;
@@ -6,10 +6,10 @@ use postroad_test_support::tour::Program;
 
 use super::lines::{self, Lines};
 
-/// Adds a command of this build under one of its names. An alias counts like a name, though the help hides it.
+/// Adds a command of this build under one of its names. An alias counts as a name, even though the help hides it.
 fn of_parser(name: &str, command: &clap::Command, found: &mut Lines) {
     found.add(name, "command");
-    // The hidden flags of the demonstration serve its tests.
+    // The demo's hidden flags only exist for its tests.
     let is_promised = |argument: &&clap::Arg| !(argument.is_hide_set() && name.starts_with("postroad demo"));
     let is_inherited = |argument: &&clap::Arg| argument.is_global_set() && name != "postroad";
     for argument in command.get_arguments().filter(is_promised).filter(|it| !is_inherited(it) && it.get_id() != "help")
@@ -44,13 +44,13 @@ fn add_argument(name: &str, takes_value: bool, values: &[&str], variable: Option
     }
 }
 
-/// Adds a command of another release, as its help shows it.
+/// Adds a command of another release by parsing its help output.
 fn of_help(program: &Program, words: &[&str], found: &mut Lines) {
     let name = [&["postroad"], words].concat().join(" ");
     found.add(&name, "command");
     let help = String::from_utf8(program.command(words).arg("-h").output().unwrap().stdout).unwrap();
     for (heading, text) in help.split("\n\n").filter_map(|section| section.split_once(":\n")) {
-        // An entry begins within the first seven columns, and its text goes on further right.
+        // An entry starts within the first seven columns, and its continuation lines are indented further.
         let mut entries: Vec<String> = Vec::new();
         for line in text.lines() {
             match entries.last_mut().filter(|_| line.starts_with("       ")) {

@@ -1,4 +1,4 @@
-//! The keys of every configuration file, as its example shows them.
+//! The contract for the keys of every configuration file, based on the file's example.
 
 use std::fs;
 
@@ -6,16 +6,16 @@ use postroad_test_support::tour::Program;
 
 use super::lines::{self, Lines};
 
-/// Each kind of file, the command that prints its example, and one that reads a file.
+/// Each kind of file, with the command that prints its example and a command that reads such a file.
 const FILES: [(&str, &[&str], &[&str]); 4] = [
     ("node", &["config", "example"], &["config", "check"]),
     ("balancer", &["balancer", "example"], &["balancer", "check"]),
     ("media", &["balancer", "example", "--media"], &["balancer", "check", "--media"]),
-    // A file with one key lacks required ones, so nothing is applied.
+    // A file with a single key is missing required keys, so nothing is applied.
     ("workload", &["workload", "example"], &["workload", "apply"]),
 ];
 
-/// Sections whose keys are the user's names.
+/// Sections whose keys are chosen by the user.
 const LISTS: [&str; 8] =
     ["balancers", "nodes", "environment", "from", "pins", "prefix_pins", "secret_files", "secret_env"];
 
@@ -38,7 +38,7 @@ fn of_example(file: &str, example: &str, found: &mut Lines) {
     }
 }
 
-/// Whether the program still reads a key, or a value of it, that its example no longer shows.
+/// Returns whether the binary still accepts a key or value that its example no longer shows.
 fn is_read(program: &Program, name: &str, kind: &str) -> bool {
     let words: Vec<&str> = name.split(' ').collect();
     let (_, _, check) = FILES.into_iter().find(|(file, ..)| *file == words[0]).unwrap();

@@ -1,13 +1,13 @@
-//! The files of the contract: sorted lines of `NAME = TYPE`, to which a program may add and from which it may not take.
+//! The contract files. Each consists of sorted `NAME = TYPE` lines, which a release may add to but never remove.
 
 use std::{collections::BTreeSet, env, fs};
 
 use postroad_test_support::tour::script;
 
-/// The type of a name that only has to be there, such as a field that was null.
+/// The type of a name that only has to exist, such as a field that was null.
 pub(super) const ANY: &str = "any";
 
-/// How many broken lines of a file are shown.
+/// The maximum number of broken lines shown per file.
 const SHOWN_MAX: usize = 60;
 
 /// Names, each with one or more types.
@@ -46,7 +46,7 @@ impl Lines {
         self.types(name).iter().any(|found| kind == ANY || *found == kind)
     }
 
-    /// What both have.
+    /// Returns the lines that both sets have in common.
     pub(super) fn common(&self, other: &Self) -> Self {
         let mut common = Self::default();
         for (name, kind) in self.iter().filter(|(name, _)| other.has(name, ANY)) {
@@ -55,7 +55,7 @@ impl Lines {
         common
     }
 
-    /// A sentence for each of these lines that `found` does not have.
+    /// Returns a message for each of these lines that is missing from `found`.
     fn broken_by(&self, found: &Self) -> Vec<String> {
         let sentence = |(name, kind)| match found.types(name)[..] {
             [] => format!("{name} is gone"),
@@ -65,14 +65,14 @@ impl Lines {
         self.iter().filter(|(name, kind)| !found.has(name, kind)).map(sentence).collect()
     }
 
-    /// These lines without those that `outside.txt` leaves out.
+    /// Returns these lines without the ones that `outside.txt` excludes.
     pub(super) fn promised(&self) -> Self {
         let (mut lines, left_out) = (self.clone(), script::lines_under("outside.txt", "left out"));
         lines.0.retain(|(name, kind)| !left_out.iter().any(|part| format!("{name} = {kind}").contains(part)));
         lines
     }
 
-    /// The names of `found` that have no line here.
+    /// Returns the names in `found` that have no line here.
     pub(super) fn lacks(&self, found: &Self) -> Vec<String> {
         let new = found.iter().filter(|(name, _)| !self.has(name, ANY));
         let mut names: Vec<String> = new.map(|(name, _)| name.to_owned()).collect();
@@ -80,7 +80,7 @@ impl Lines {
         names
     }
 
-    /// These lines and the new ones of `found`.
+    /// Returns these lines plus the new lines in `found`.
     fn with(mut self, found: &Self) -> Self {
         for (name, kind) in found.iter() {
             if !self.has(name, kind) && (kind != ANY || found.types(name) == [ANY]) {
@@ -95,29 +95,30 @@ impl Lines {
     }
 }
 
-/// Whether new lines are to be written down.
+/// Returns whether new lines should be appended to the contract.
 pub(super) fn is_appending() -> bool {
     let wanted = env::var("POSTROAD_CONTRACT").unwrap_or_default();
     assert!(matches!(wanted.as_str(), "" | "append"), "POSTROAD_CONTRACT is {wanted:?}, and may only be append");
     !wanted.is_empty()
 }
 
-/// What a run has found for one file of the contract.
+/// The results of a run for one contract file.
 pub(super) struct Findings<'a> {
     pub(super) file: &'a str,
     pub(super) all: &'a Lines,
-    /// The part that every run finds, which alone is appended.
+    /// The subset that every run finds. Only these lines are appended.
     pub(super) steady: &'a Lines,
-    /// The names among those that the file has to have, and lacks.
+    /// The names in that subset that the file must have but is missing.
     pub(super) lacking: Vec<String>,
 }
 
-/// Holds the program to a file whose lines are the same in every run.
+/// Checks the binary against a contract file whose lines are the same in every run.
 pub(super) fn hold_all(file: &str, found: &Lines) {
     hold(&[Findings { file, all: found, steady: found, lacking: Lines::recorded(file).lacks(&found.promised()) }]);
 }
 
-/// Holds the program to files of the contract. Another release only adds its lines: it cannot have those of later ones.
+/// Checks the binary against contract files. The binary of another release only appends its lines, because it cannot
+/// satisfy the lines of later releases.
 pub(super) fn hold(files: &[Findings]) {
     let (mut broken, mut unlisted) = (String::new(), String::new());
     for Findings { file, all, steady, lacking } in files {

@@ -1,5 +1,5 @@
-//! Tells the JSON fields that every run of the tour shows from those that depend on the moment. Only the former can be
-//! demanded of the contract.
+//! Distinguishes the JSON fields that appear in every run of the tour from those that depend on timing. Only the former
+//! can be required to be in the contract.
 
 use std::path::Path;
 
@@ -7,7 +7,7 @@ use postroad_test_support::source;
 
 use super::lines::Lines;
 
-/// The names of the fields that the product leaves out while they have no value.
+/// The names of the fields that Postroad omits when they have no value.
 pub(super) struct Optional(Vec<String>);
 
 impl Optional {
@@ -32,7 +32,7 @@ impl Optional {
         }
     }
 
-    /// Whether a name is there whenever the lines of the contract are true.
+    /// Returns whether a name is guaranteed to be present whenever the contract's lines hold.
     pub(super) fn is_certain(&self, name: &str, recorded: &Lines) -> bool {
         if name.ends_with("[]") || name.ends_with(".*") {
             // A list or a map may be empty.

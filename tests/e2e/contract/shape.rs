@@ -1,13 +1,13 @@
-//! The lines of a JSON value and of a page of metrics.
+//! Converts a JSON value or a metrics page to contract lines.
 
 use postroad_test_support::tour::script;
 use serde_json::{Value, json};
 
 use super::lines::{ANY, Lines};
 
-/// Reads JSON as far as the contract goes.
+/// Traverses the parts of a JSON value that the contract covers.
 pub(super) struct Shapes {
-    /// Ends of names whose values are outside the contract.
+    /// Suffixes of the names whose values are not covered by the contract.
     opaque: Vec<String>,
 }
 
@@ -47,13 +47,14 @@ impl Shapes {
     }
 }
 
-/// Whether a key is the name of a field. The keys of maps are numbers, codes, or names, which end in `-DIGIT` here.
+/// Returns whether a key is a field name. Map keys are numbers, codes or names, and in these tests all names end in
+/// `-DIGIT`.
 pub(super) fn is_field(key: &str) -> bool {
     let is_name = key.trim_end_matches(|it: char| it.is_ascii_digit()).ends_with('-');
     !is_name && key.contains(|it: char| it.is_ascii_lowercase()) && !key.starts_with(|it: char| it.is_ascii_digit())
 }
 
-/// Adds each family with its type, and each of its labels.
+/// Adds each metric family with its type and its labels.
 pub(super) fn metrics(text: &str, lines: &mut Lines) {
     let mut family = "";
     for line in text.lines() {

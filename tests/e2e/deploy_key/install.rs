@@ -1,4 +1,4 @@
-//! `--install` and `--revoke`, with a stand-in for ssh that gives each host a home directory of its own.
+//! Tests `--install` and `--revoke` with a fake ssh that gives each host its own home directory.
 
 use std::{
     fmt::Write as _,
@@ -13,10 +13,10 @@ use serde_json::{Value, json};
 
 const KEY: &str = "ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAAWs=";
 
-/// The operator's key, and a last line without an end.
+/// The operator's key, followed by a last line without a trailing newline.
 const BEFORE: &str = "ssh-ed25519 T1A= ann\r\n\r\nssh-ed25519 T1E= bob";
 
-/// A host answers if it has a home directory.
+/// A host is reachable if it has a home directory.
 const SSH: &str = r#"
 [ "$1" = -G ] && { echo 'identityfile ~/own'; exit; }
 while [ "$1" != -- ]; do shift; done
@@ -36,7 +36,7 @@ fn mode(path: &Path) -> u32 {
     fs::metadata(path).unwrap().permissions().mode() & 0o777
 }
 
-/// Makes the programs of the machine in `home`. On every host, `postroad` reaches the first node.
+/// Creates the machine's programs in `home`. On every host, `postroad` connects to the first node.
 fn write_programs(home: &Path, hosts: &Hosts) {
     let mut postroad = String::from("#!/bin/sh\n");
     for (name, value) in hosts.command(0, &[]).get_envs() {
@@ -80,7 +80,7 @@ fn a_key_is_installed_and_revoked_on_every_host_or_the_command_fails() {
     write_programs(home, &hosts);
     write(&home.join("ci.pub"), KEY, 0o644);
     save_context(home, &["par-1", "ams-1", "fra-1"]);
-    // ams-1 has a symbolic link, fra-1 has no directory for keys, and par-1 is down.
+    // ams-1 has a symbolic link, fra-1 has no `.ssh` directory, and par-1 is down.
     let linked = home.join("ams-1/keys");
     write(&linked, BEFORE, 0o640);
     fs::create_dir(home.join("ams-1/.ssh")).unwrap();
@@ -109,7 +109,7 @@ fn a_key_is_installed_and_revoked_on_every_host_or_the_command_fails() {
     expect(home, "--revoke", 0, &["revoked", "revoked", "absent"]);
     assert_eq!(read(&linked), format!("{BEFORE}\n"));
 
-    // Somebody logs in with the key.
+    // The key is already in use as someone's login key.
     let second = home.join("fra-1/.ssh/authorized_keys2");
     write(&second, KEY, 0o600);
     expect(home, "--workload shop --install", 3, &["skipped", "skipped", "failed"]);

@@ -1,4 +1,5 @@
-//! What a keeper gives a replica besides its command: a user, a directory, variables, secrets, signals and checks.
+//! Tests what a keeper provides to a replica in addition to its command: a user, a directory, variables, secrets,
+//! signals and checks.
 
 use std::{fs, os::unix::fs::PermissionsExt as _, path::Path, process::Command, time::Duration};
 
@@ -17,7 +18,7 @@ use tempfile::TempDir;
 
 use super::{Host, PATIENCE, STUBBORN, STUBBORN_PROCESSES, kill, kinds, ms, processes, wait_until, within};
 
-/// Settings with a user that is not root: another one for root, and their own for all others.
+/// Returns settings with a non-root user: `nobody` if the test runs as root, and otherwise the current user.
 fn ordinary() -> ProcessSettings {
     let user = if geteuid().is_root() { "nobody".to_owned() } else { geteuid().as_raw().to_string() };
     ProcessSettings { user: Some(user), ..ProcessSettings::default() }
@@ -42,7 +43,7 @@ fn write(path: &Path, mode: u32, text: &str) -> String {
     path.display().to_string()
 }
 
-/// What a script prints outside any replica.
+/// Runs a script outside any replica and returns its output.
 fn outside(script: &str) -> String {
     String::from_utf8(Command::new("sh").args(["-c", script]).output().unwrap().stdout).unwrap()
 }
@@ -68,7 +69,7 @@ async fn a_replica_and_its_checks_have_its_user_directory_and_variables() {
         let user = settings.user.clone().unwrap();
         let state = "echo $(id -u) $(id -g) $USER $HOME $(pwd) $A $B $POSTROAD_EPOCH";
         let masks = "grep -E '^(SigBlk|CapEff|CapPrm)' /proc/self/status | grep -v '\\s0*$'";
-        // Servers open their log by such a name, which needs the right to the pipe.
+        // Servers often open their log through such a path, which requires permission to open the pipe.
         let mut spec = spec(&host, kind, settings, &format!("{masks}; {state} >/dev/stdout; sleep 600"));
         spec.environment.extend([("A", "overridden"), ("B", "kept")].map(|(a, b)| (a.to_owned(), b.to_owned())));
         let replica = host.replicas.start(&spec).await.unwrap();
@@ -94,7 +95,7 @@ async fn a_replica_and_its_checks_have_its_user_directory_and_variables() {
 async fn what_a_host_lacks_or_forbids_is_named_and_nothing_runs() {
     let Some(&kind) = kinds().await.first() else { return };
     let (host, place) = (Host::new(), open_directory());
-    // Only root could read it.
+    // Only root can read this file.
     let closed = write(&place.path().join("closed.env"), 0o000, "A=hush\n");
     let some = |text: &str| Some(text.to_owned());
     let mut cases = vec![
@@ -118,13 +119,13 @@ async fn what_a_host_lacks_or_forbids_is_named_and_nothing_runs() {
     }
 }
 
-// A process that changes its user is no longer killed with its parent.
+// A process that changes its user is no longer killed when its parent dies.
 #[tokio::test]
 async fn a_replica_of_another_user_stops_with_its_keeper() {
     for kind in kinds().await {
         let host = Host::new();
         let spec = spec(&host, kind, ordinary(), STUBBORN);
-        // In a runtime that ends, so that no node is left to kill the replica when the keeper dies.
+        // Use a runtime that shuts down, so that no node is left to kill the replica when the keeper dies.
         let replicas = host.replicas.clone();
         let start = move || tokio::runtime::Runtime::new().unwrap().block_on(replicas.start(&spec)).map(drop);
         std::thread::spawn(start).join().unwrap().unwrap();
@@ -139,10 +140,11 @@ async fn a_replica_of_another_user_stops_with_its_keeper() {
 async fn the_program_gets_the_reload_signal_and_all_processes_get_the_stop_signal() {
     for kind in kinds().await {
         let mut host = Host::new();
-        // A node that was started with `nohup` and `&` passes this on.
+        // A node that was started with `nohup` and `&` passes these ignored signals on to its children.
         let wrapper = format!("#!/bin/sh\ntrap '' HUP INT QUIT\nexec '{}' \"$@\"\n", paths::program());
         let source = write(&host.data.join("source"), 0o755, &wrapper);
-        // A child that another test forks would inherit the open file, which could not run until that child's `exec`.
+        // A child forked by another test would inherit the open file, which could then not run until that child's
+        // `exec`.
         outside(&format!("cp -p '{source}' '{source}.sh'"));
         host.replicas = Replicas::open(&host.data, format!("{source}.sh")).unwrap();
 
@@ -187,7 +189,7 @@ async fn a_check_is_bounded_says_why_it_fails_and_leaves_nothing() {
         assert!(missing.starts_with("could not run /no/such: No such file"), "{missing}");
         assert_eq!(host.output(), "");
 
-        // A check that hangs delays no stop.
+        // A hung check does not delay a stop.
         let stop = async {
             wait_until("the check runs", || host.running().len() > 1).await;
             end(&host, &replica).await;

@@ -1,4 +1,5 @@
-//! The rarer calls of tcp(7) and socket(7). The plain connection is one of the ways, and so proves what is expected.
+//! Tests the less common calls of tcp(7) and socket(7). The plain connection is one of the tested paths, which confirms
+//! that the expected results are correct.
 
 use std::{
     io::{ErrorKind, Read as _, Write as _},
@@ -14,13 +15,13 @@ use super::{Seen, Way, compare_ways, connect, content, read};
 
 const MESSAGE_BYTES: usize = 1_000;
 
-/// Enough for a splice to use its pipe.
+/// Enough data for a splice to use its pipe.
 const BULK_BYTES: usize = 2 << 20;
 
-/// More connections than a node has admissions in stock for.
+/// More connections than a node has advance admissions for.
 const BURST: usize = 20;
 
-/// Its name, what the sender does, and what the reader sees. The sender returns its socket if that stays open.
+/// A case's name, the sender's action, and what the reader sees. The sender returns its socket if it stays open.
 type Case = (&'static str, fn(TcpStream) -> Option<TcpStream>, Seen);
 
 const CASES: [Case; 8] = [
@@ -41,7 +42,7 @@ fn send(mut tcp: TcpStream) -> TcpStream {
     tcp
 }
 
-/// The last bytes mostly arrive before the first are read, and then no later event reveals them.
+/// The last bytes usually arrive before the first ones are read, in which case no later event signals them.
 fn send_urgently(mut tcp: TcpStream, length: usize) -> TcpStream {
     let bytes = content(length);
     let (before, after) = bytes.split_at(length - 100);
@@ -61,7 +62,7 @@ fn disconnect(tcp: TcpStream) -> TcpStream {
     tcp
 }
 
-/// Closes with this `SO_LINGER`.
+/// Closes the socket with this `SO_LINGER` timeout.
 fn linger(tcp: TcpStream, seconds: u64) -> Option<TcpStream> {
     SockRef::from(&tcp).set_linger(Some(Duration::from_secs(seconds))).unwrap();
     drop(tcp);
@@ -102,7 +103,7 @@ fn ordinary_bytes_arrive_whatever_the_sender_does_to_its_socket() {
     });
 }
 
-/// How many messages of a burst arrive, each with its reset.
+/// Returns how many messages of a burst arrive, each followed by its reset.
 fn count_arrivals((_, address, accept): Way<'_>) -> usize {
     for _ in 0..BURST {
         linger(send(TcpStream::connect(address).unwrap()), 0);

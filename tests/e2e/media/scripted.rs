@@ -1,4 +1,4 @@
-//! The balancer between a client and relays whose every message the test writes and reads itself.
+//! Tests the balancer between a scripted client and scripted relays. The test itself writes and reads every message.
 
 use std::{sync::Arc, time::Duration};
 
@@ -21,7 +21,7 @@ use super::support::{MediaSite, Process};
 
 const DRAFT: u8 = 18;
 
-/// A request as a relay gets it.
+/// A request as a relay receives it.
 struct Asked {
     session: Arc<Session>,
     setup: Setup,
@@ -40,7 +40,7 @@ impl Asked {
     }
 }
 
-/// Starts a relay that hands its requests to the test.
+/// Starts a relay that passes its requests to the test.
 fn relay(site: &MediaSite, port: u16) -> mpsc::Receiver<Asked> {
     let [certificate, key] = ["certificate", "key"].map(|name| site.hosts.path(name));
     let files = CertificateFiles { section: "media", unusable: "UNUSABLE", exposed: "EXPOSED", certificate, key };
@@ -75,7 +75,7 @@ struct Scene {
     client: Arc<Session>,
 }
 
-/// Opens a client's session with the balancer.
+/// Opens a client session with the balancer.
 async fn connect(site: &MediaSite) -> Result<Arc<Session>, String> {
     let (address, fingerprint) = (format!("127.0.0.1:{}", site.port), Some(site.fingerprint.clone()));
     let (relay, ping_interval) = (&RelaySpec { address, fingerprint, ..RelaySpec::default() }, Duration::from_secs(1));
@@ -83,7 +83,7 @@ async fn connect(site: &MediaSite) -> Result<Arc<Session>, String> {
     Dialer::default().dial(Dial { relay, known_address: None, draft: DRAFT, setup, ping_interval }).await
 }
 
-/// Runs a test with a client that is connected.
+/// Runs a test with a connected client.
 fn scene(test: impl AsyncFnOnce(&mut Scene)) {
     tokio::runtime::Runtime::new().unwrap().block_on(async {
         let site = MediaSite::new();
@@ -107,7 +107,7 @@ impl Scene {
         self.relays[relay].recv().await.unwrap()
     }
 
-    /// A subscription with the alias 7 at the first relay, and 1 at the client.
+    /// Creates a subscription whose alias is 7 at the first relay and 1 at the client.
     async fn subscribe(&mut self) -> (RequestStream, Asked) {
         let mut viewer = self.request(track().integer(0).message(kind::SUBSCRIBE)).await;
         let asked = self.asked(0).await.accept(7).await;
@@ -125,7 +125,7 @@ impl Scene {
     }
 }
 
-/// The beginning of a request for a track.
+/// Returns the start of a request for a track.
 fn track() -> Writer {
     Writer::default().integer(0).integer(2).bytes("live").bytes("final").bytes("video")
 }
@@ -134,7 +134,7 @@ async fn next(stream: &mut RequestStream) -> Message {
     stream.receiver.message().await.unwrap().unwrap()
 }
 
-/// A subgroup's header and some bytes, which need be no objects.
+/// Returns a subgroup header followed by some bytes, which do not have to be valid objects.
 fn subgroup(alias: u64, group: u64, rest: &str) -> Vec<u8> {
     Writer::default().integer(0x30).integer(alias).integer(group).raw(rest.as_bytes()).0
 }
@@ -158,7 +158,8 @@ fn a_restarted_balancer_answers_packets_of_old_sessions_with_resets() {
     scene(async |scene| {
         let _subscription = scene.subscribe().await;
         scene.balancer.kill();
-        // As for a client that has changed its address: only the secret is left, and the client's next ping is answered.
+        // Simulate a client whose address has changed. Only the secret is kept, so the reset is sent in response to the
+        // client's next ping.
         let files = std::fs::read_dir(scene.site.file("")).unwrap().map(|entry| entry.unwrap().path());
         for file in files.filter(|path| path.to_string_lossy().contains("postroad-media-")) {
             let text = std::fs::read_to_string(&file).unwrap();
@@ -203,7 +204,7 @@ fn a_viewer_that_reads_nothing_holds_its_relay_back() {
     });
 }
 
-/// Sends an object in a packet of its own.
+/// Sends an object in its own packet.
 async fn write_packet(connection: &quinn::Connection, sender: &mut Sender, object: Vec<u8>) {
     let frames = connection.stats().frame_tx.stream;
     let written = sender.write(&mut [object.into()]).await;
@@ -240,7 +241,8 @@ fn small_objects_wait_for_a_viewer_that_pauses() {
         let connection = &asked.session.connection;
         let mut sender = begin(&asked.session, subgroup(7, 0, "")).await;
         let mut expected = subgroup(1, 0, "");
-        // Large objects fill most of the viewer's window, whose own quinn would not bear the small ones.
+        // Large objects fill most of the viewer's window, because the viewer's own quinn could not handle that many
+        // small ones.
         let lengths = [vec![1_024; 400], [600, 10, 10].repeat(960)].concat();
         for (index, length) in lengths.into_iter().enumerate() {
             let object = vec![index as u8; length];
@@ -281,7 +283,7 @@ fn a_move_keeps_updates_and_lets_the_old_relay_finish_its_group() {
     });
 }
 
-// CA-11: moves are bounded, and an address that is no relay's is not followed.
+// CA-11: the number of moves is limited, and an address that does not belong to a relay is not followed.
 #[test]
 fn a_relay_that_sends_one_client_away_again_and_again_is_not_obeyed_for_ever() {
     scene(async |scene| {
@@ -448,7 +450,7 @@ fn a_reload_sends_a_client_away_and_the_next_worker_serves_it() {
         let reloading = site.hosts.begin(0, "node reload");
         let message = control.message().await.unwrap().unwrap();
         assert_eq!(message, GoAway { url: Vec::new(), timeout: Duration::from_millis(300) }.message(DRAFT, 0));
-        // As a player does: at once, while the old worker still has the port.
+        // Reconnect immediately, as a player does, while the old worker still holds the port.
         client.close(close::NO_ERROR, "");
         subscribe().await;
         asked.session.connection.closed().await;

@@ -1,4 +1,5 @@
-//! A folder with a certificate and a table, and processes whose lines can be waited for.
+//! Support for the media tests: a directory with a certificate and a table, and processes whose output can be waited
+//! for.
 
 use std::{
     fmt::Write as _,
@@ -22,7 +23,7 @@ use rustix::process::{Pid, Signal, kill_process};
 /// The names of the relays.
 pub(crate) const RELAYS: [&str; 2] = ["ams", "fra"];
 
-/// A process, which is killed when this is dropped. What it has printed is shown if the test fails.
+/// A process that is killed on drop. Its output is shown if the test fails.
 pub(crate) struct Process {
     name: String,
     child: Child,
@@ -47,7 +48,7 @@ impl Process {
         kill_process(Pid::from_child(&self.child), signal).unwrap();
     }
 
-    /// Kills it, and waits until its ports are free.
+    /// Kills the process and waits until its ports are free.
     pub(crate) fn kill(&mut self) {
         let _ = self.child.kill();
         let _ = self.child.wait();
@@ -62,7 +63,7 @@ impl Process {
         self.wait_until(text, || self.has_printed(text));
     }
 
-    /// The numbers of the objects that a viewer got, and when.
+    /// Returns the numbers of the objects that a viewer received, with their arrival times.
     pub(crate) fn objects(&self) -> Vec<(Instant, u64)> {
         let lines = self.lines.lock().unwrap();
         lines.iter().filter_map(|(at, line)| Some((*at, line.strip_prefix("object ")?.parse().ok()?))).collect()
@@ -125,8 +126,8 @@ impl MediaSite {
         self.hosts.path(name).display().to_string()
     }
 
-    /// Writes a table with these further lines, which pins `live` to a relay. The first relay's certificate is checked by its
-    /// name, the second one's by its fingerprint.
+    /// Writes a table that includes `lines` and pins `live` to a relay. The first relay's certificate is verified by
+    /// name, and the second relay's by fingerprint.
     pub(crate) fn write_table(&self, lines: &str, pinned: usize) {
         let mut text = format!("{lines}\n[prefix_pins]\nlive = {:?}\n", RELAYS[pinned]);
         let checks = ["server_name = \"localhost\"".to_owned(), format!("fingerprint = {:?}", self.fingerprint)];
@@ -136,21 +137,21 @@ impl MediaSite {
         fs::write(self.hosts.path("table.toml"), text).unwrap();
     }
 
-    /// Runs the program on a host, which trusts the certificate.
+    /// Runs Postroad on a host that trusts the certificate.
     pub(crate) fn run(&self, host: usize, line: &str) -> Process {
         let mut command = self.hosts.command(host, &line.split(' ').collect::<Vec<_>>());
         command.env("SSL_CERT_FILE", self.file("certificate")).env("TMPDIR", self.file(""));
         Process::start("balancer", command)
     }
 
-    /// Starts a balancer without a cluster.
+    /// Starts a standalone balancer.
     pub(crate) fn start_balancer(&self) -> Process {
         let [table, certificate, key] = ["table.toml", "certificate", "key"].map(|name| self.file(name));
         let ports = format!("--listen 127.0.0.1:{} --admin 127.0.0.1:{}", self.port, self.admin);
         self.run(0, &format!("balancer media --table {table} --certificate {certificate} --key {key} {ports}"))
     }
 
-    /// The same by a new table, and waits until it has found both relays.
+    /// Writes a new table, starts a standalone balancer, and waits until it has found both relays.
     pub(crate) fn balancer(&self, lines: &str) -> Process {
         self.write_table(lines, 0);
         let balancer = self.start_balancer();
@@ -160,7 +161,7 @@ impl MediaSite {
         balancer
     }
 
-    /// Waits until something is true of that balancer.
+    /// Waits until the balancer's report satisfies the predicate.
     #[track_caller]
     pub(crate) fn until(&self, holds: impl Fn(&BalancerReport) -> bool) {
         let line = format!("balancer status --admin 127.0.0.1:{}", self.admin);

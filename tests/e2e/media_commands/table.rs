@@ -1,4 +1,4 @@
-//! The file of a media table.
+//! Tests the file format of a media table.
 
 use std::path::Path;
 
@@ -59,7 +59,7 @@ fn the_example_has_the_defaults_and_what_is_written_is_read_again() {
     table.pins.insert("a.b/\"c'\\/%00".parse().unwrap(), "fra".parse().unwrap());
     let text = write(&table);
     assert_eq!(read(&text).unwrap(), table);
-    // A field that the table gets needs its key here.
+    // Every field that is added to the table needs its key here.
     let fields = serde_json::json!(table);
     for field in [&fields, &fields["relays"]["ams"]].into_iter().flat_map(|it| it.as_object().unwrap().keys()) {
         assert!(text.contains(field) && EXAMPLE.contains(field), "{field}");

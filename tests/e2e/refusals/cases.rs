@@ -1,48 +1,51 @@
-//! The refusals that an operator can meet, each with the way out that its hint gives.
+//! The rejections that an operator can encounter, each with the fix that its hint suggests.
 //!
-//! Every line begins with the host on which its command runs, or with `$` if it is one of the shell. In commands,
-//! `INVITATION` is what `join` needs of the last token and `TOKEN` that token, `@web-1` is the address of a host,
-//! `~web-1` its data directory, and `DIR` a directory that all hosts see. `node` starts a node, and `stop` stops it.
+//! Every line starts with the host on which its command runs, or with `$` for a shell command. `node` starts a node,
+//! and `stop` stops it. Commands may use these placeholders:
+//!
+//! - `TOKEN` is the last token, and `INVITATION` is the arguments that `join` needs for it.
+//! - `@web-1` is the address of a host, and `~web-1` is its data directory.
+//! - `DIR` is a directory that all hosts share.
 
-/// A refused command, and how it succeeds after all.
+/// A rejected command, and how to make it succeed.
 pub(crate) struct Case {
-    /// What was done before.
+    /// The commands that set up the case.
     pub(crate) given: &'static [&'static str],
-    /// The refused command.
+    /// The rejected command.
     pub(crate) refused: &'static str,
-    /// The code of the refusal.
+    /// The expected error code.
     pub(crate) code: &'static str,
-    /// What the operator puts for words of the hint, such as NAME.
+    /// The values that the operator substitutes for placeholders in the hint, such as NAME.
     pub(crate) values: &'static [(&'static str, &'static str)],
-    /// What the hint leads to.
+    /// The fix that the hint suggests.
     pub(crate) way_out: WayOut,
 }
 
-/// What a hint advises. The table has the beginning of each command; the rest is the hint's.
+/// What a hint advises. The table only has the start of each command, and the rest is taken from the hint.
 pub(crate) enum WayOut {
-    /// The status on this host says how to start its node, after which the refused line succeeds.
+    /// The status on this host explains how to start its node, after which the rejected command succeeds.
     Start(&'static str),
-    /// Commands, after which the refused one succeeds. A line of the shell does what the hint says in words.
+    /// Commands after which the rejected command succeeds. A shell command does what the hint describes in words.
     First(&'static [&'static str]),
-    /// A command that does what the operator wanted.
+    /// A different command that does what the operator wanted.
     Instead(&'static str),
-    /// A command that shows this, which the operator needs to go on.
+    /// A command, and a text in its output that the operator needs in order to continue.
     See(&'static str, &'static str),
-    /// A flag, with which the refused command succeeds.
+    /// A flag that makes the rejected command succeed.
     With(&'static str),
-    /// Something in these words, and no whole command. The operator does that.
+    /// The hint contains this text instead of a complete command. The operator then runs the listed commands.
     ByHand(&'static str, &'static [&'static str]),
 }
 
 use WayOut::{ByHand, First, Instead, See, With};
 
-/// A case with nothing before, and nothing to fill in.
+/// A case without setup commands or placeholder values.
 const CASE: Case = Case { given: &[], refused: "", code: "", values: &[], way_out: First(&[]) };
 
-/// The authority, wherever a hint says FILE.
+/// The authority, which is substituted wherever a hint says FILE.
 const AUTHORITY: (&str, &str) = ("FILE", "DIR/authority --passphrase-file DIR/passphrase");
 
-/// The cluster of [`NODES`], beside its control node ams-1.
+/// The commands that build the cluster for [`NODES`], in addition to its control node ams-1.
 pub(crate) const FLEET: &[&str] = &[
     "ams-1: token create --role node",
     "web-1: join INVITATION --name web-1",
@@ -54,7 +57,7 @@ pub(crate) const FLEET: &[&str] = &[
     "ams-1: health server add shop --address 127.0.0.1:1 --route shop",
 ];
 
-/// Refusals about nodes and what they do.
+/// Rejections that concern nodes and what they do.
 pub(crate) const NODES: &[Case] = &[
     // Joining.
     Case {
@@ -230,7 +233,7 @@ pub(crate) const NODES: &[Case] = &[
         way_out: Instead("ams-1: node remove"),
         ..CASE
     },
-    // Control nodes, where there is none.
+    // Control node commands for a node that is not a control node.
     Case {
         refused: "ams-1: control demote web-1",
         code: "ROLE_MISSING",
@@ -372,7 +375,7 @@ pub(crate) const NODES: &[Case] = &[
         way_out: Instead("ams-1: health server set"),
         ..CASE
     },
-    // Settings, and what is on one host.
+    // Settings, and commands that concern a single host.
     Case {
         refused: "ams-1: setting set flow_wait 90",
         code: "SETTING_UNKNOWN",
@@ -411,7 +414,7 @@ pub(crate) const NODES: &[Case] = &[
     },
 ];
 
-/// Refusals about control nodes. Each begins with those that the one before has left.
+/// Rejections that concern control nodes. Each case starts with the control nodes that the previous case left.
 pub(crate) const CONTROLS: &[Case] = &[
     Case {
         given: &[
@@ -449,7 +452,7 @@ pub(crate) const CONTROLS: &[Case] = &[
         values: &[AUTHORITY],
         way_out: Instead("ams-3: control promote"),
     },
-    // The leader of two is lost.
+    // The leader of two control nodes is lost.
     Case {
         given: &["ams-2: stop"],
         refused: "ams-3: setting set flow_wait_seconds 90",
@@ -468,7 +471,7 @@ pub(crate) const CONTROLS: &[Case] = &[
         values: &[AUTHORITY],
         way_out: First(&["ams-4: control promote"]),
     },
-    // All but one are lost for good.
+    // All control nodes but one are permanently lost.
     Case {
         given: &[
             "ams-2: token create --role node",

@@ -1,6 +1,6 @@
-//! The refusals whose way out no case walks, by the reason.
+//! The error codes whose hints are not covered by any case, grouped by reason.
 
-/// Each reason with its codes. Where another test does it, that is the reason: its name and its file.
+/// Each reason with its codes. If another test covers the codes, the reason is that test's name and file.
 pub(crate) const NOT_WALKED: &[(&str, &[&str])] = &[
     (
         "the_runbook_brings_a_fleet_back_from_every_loss in tests/release/runbook.rs",

@@ -1,4 +1,4 @@
-//! `update keygen`, `sign`, `verify` and `describe`, beside the real minisign.
+//! Tests `update keygen`, `sign`, `verify` and `describe`, including interoperability with the real minisign.
 
 use std::{
     env::consts::ARCH,
@@ -72,7 +72,7 @@ fn keys_and_signatures_of_minisign_work_in_both_of_its_formats() {
         minisign(&hosts, &format!("{format} -s theirs.key -m {}", archive.display()), "");
         let verified = verify(&hosts, &[&other.public, public], &archive).done();
         assert_eq!(verified["description"]["version"], "0.4.0");
-        // Some releases of minisign leave out leading zeros.
+        // Some releases of minisign omit leading zeros.
         assert!(comment.ends_with(verified["key"].as_str().unwrap().trim_start_matches('0')), "{comment}: {verified}");
     }
     let beside = archive.with_added_extension("minisig");
@@ -109,7 +109,7 @@ fn each_defect_of_an_archive_or_its_signature_has_its_own_refusal() {
         refused("RELEASE_SIGNATURE_INVALID");
     }
 
-    // Only the checksum of gzip is missing, and then a part of the content.
+    // First remove only gzip's trailer, and then part of the content as well.
     for bytes in [4, 100] {
         cut_off(&archive, bytes);
         key.sign(&archive);

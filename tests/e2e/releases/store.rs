@@ -1,4 +1,5 @@
-//! The release port of one node on a real disk. The test plays the control node, which may lie, and the supervisor.
+//! Tests the release port of one node on a real disk. The test acts as the supervisor and as the control node, which
+//! may lie.
 
 use std::{
     env::consts::ARCH,
@@ -40,7 +41,7 @@ const fn attempt(number: u64) -> Attempt {
 }
 
 impl Node {
-    /// A node whose own program is of release 0.3.0.
+    /// Creates a node whose own binary is release 0.3.0.
     fn new() -> Self {
         let directory = tempfile::tempdir().unwrap();
         fs::write(directory.path().join("postroad"), "0.3.0").unwrap();
@@ -68,7 +69,7 @@ impl Node {
         refusal.message
     }
 
-    /// Gives the node a file that `key` has signed, and returns what a control node would say of it.
+    /// Gives the node a file that is signed with `key`, and returns the description that a control node would send.
     fn receive(&self, path: &Path, key: &Key, description: Description) -> Archive {
         let content = fs::read(path).unwrap();
         let (id, bytes) = digest(&content[..]).unwrap();
@@ -85,7 +86,7 @@ impl Node {
         self.receive_script(version, ARCH, &format!("echo postroad {version}"), &self.key)
     }
 
-    /// Prepares a release, asks for it, and returns what the supervisor is to start.
+    /// Prepares a release, requests its installation, and returns what the supervisor should start.
     fn begin(&self, version: &str, number: u64) -> (Digest, Choice) {
         let archive = self.release(version);
         self.wait(self.store.prepare(archive.clone())).unwrap();
@@ -216,7 +217,7 @@ fn a_signed_archive_writes_nothing_but_its_program() {
         let said = node.refused(repack(&format!("{commands}; tar -czf odd.tgz top")), code::RELEASE_DAMAGED);
         assert!(said.contains(defect), "{commands}: {said}");
     }
-    // Two gzip streams, and the zeros that bsdtar adds when it writes to a pipe.
+    // Two gzip streams, followed by the zero padding that bsdtar adds when it writes to a pipe.
     let padded = "tar -cf t top; (head -c 700 t | gzip; tail -c +701 t | gzip; head -c 999 /dev/zero) >odd.tgz";
     node.wait(repack(padded)).unwrap();
     node.wait(repack("touch top/x; tar -czPf odd.tgz --transform s,top/x,../../escaped, top")).unwrap();
@@ -256,7 +257,7 @@ fn a_reboot_starts_the_last_release_that_was_healthy() {
     assert_eq!((node.failure(), node.reboot().program), (Some((3, code::RELEASE_NOT_STARTING)), program.clone()));
     assert_eq!(node.store.installation().previous.as_deref(), Some("0.3.0"));
 
-    // The worker dies before the supervisor hears of its wish.
+    // The worker dies before the supervisor receives its request.
     let archive = node.release("0.5.0");
     node.wait(node.store.prepare(archive.clone())).unwrap();
     node.wait(node.store.install(archive.id, attempt(4))).unwrap();
@@ -272,7 +273,8 @@ fn a_package_takes_the_place_of_an_update_unless_it_is_older() {
     let later = |own| choice::later_release(node.data(), own);
     assert_eq!((later("0.3.0").as_deref(), later("0.5.0"), later("0.6.0")), (Some("0.5.0"), None, None));
     let install = |commands: &str| {
-        // By another process, since a file cannot be executed while a child of this one may have it open for writing.
+        // Install it from another process, because a file cannot be executed while a child of this process may have it
+        // open for writing.
         let status = Command::new("install").arg(script(node.data(), commands)).arg(node.own_program()).status();
         assert!(status.unwrap().success());
         (choice::for_reload(node.data(), &node.own_program()), node.reboot())

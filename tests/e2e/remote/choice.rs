@@ -1,4 +1,4 @@
-//! Which host a command on a laptop asks.
+//! Tests which host a command on a laptop connects to.
 
 use std::fs;
 
@@ -28,7 +28,7 @@ fn a_host_that_hangs_is_passed_over_and_a_damaged_note_of_that_does_no_harm() {
     let worker = hosts.worker(1);
     kill_process(worker, Signal::STOP).unwrap();
     let said = laptop.say("--context fra-1,ams-1 token create --role node");
-    // Its supervisor may have replaced it by now.
+    // The supervisor may have replaced the worker by now.
     let _ = kill_process(worker, Signal::CONT);
     assert!(said.exit == 0 && said.text.contains("the node on fra-1 does not answer"), "{}", said.text);
 }
@@ -65,7 +65,7 @@ fn the_host_that_reaches_the_leader_is_asked_and_then_asked_first() {
     assert_eq!(answering(&laptop, ""), "par-1");
     assert_eq!(laptop.logins(), ["par-1"]);
 
-    // Without any leader, a node still says what it knows.
+    // Without a leader, a node still reports what it knows.
     hosts.signal(0, Signal::TERM);
     assert_eq!(answering(&laptop, ""), "par-1");
 }

@@ -1,4 +1,4 @@
-//! A machine without a node, and a real sshd on loopback whose keys lead to the hosts of a cluster.
+//! A machine without a node, and a real sshd on loopback whose keys map to the hosts of a cluster.
 
 use std::{
     fmt::Write as _,
@@ -18,13 +18,13 @@ use postroad_test_support::{
 };
 use serde_json::Value;
 
-/// The nodes, which are also ssh's aliases for their hosts.
+/// The node names, which are also the ssh aliases of their hosts.
 pub(super) const NAMES: [&str; 3] = ["ams-1", "fra-1", "par-1"];
 
-/// Forced commands on the first host, by their aliases.
+/// Forced commands on the first host, by alias.
 const FORCED: [(&str, &str); 3] = [
     ("forced", "postroad connect"),
-    // The node gets the request, and the connection ends once it has answered.
+    // The node receives the request, and the connection is closed once the node has responded.
     (
         "cut",
         "exec 3<&0; { postroad connect <&3 2>&- & } | { read -r a; read -r b; printf \"\\n%s\\n\" \"$b\"; read -r c; }",
@@ -45,7 +45,7 @@ pub(super) fn script(path: &Path, text: &str) {
 }
 
 impl Laptop {
-    /// Configure the hosts first. Nothing if this machine lacks OpenSSH.
+    /// The hosts must already be configured. Returns `None` if OpenSSH is not installed.
     pub(super) fn beside(hosts: &Hosts) -> Option<Self> {
         let [ssh, sshd, keygen] = programs::find(&["ssh", "sshd", "ssh-keygen"])?.try_into().unwrap();
         let (home, port) = (tempfile::tempdir().unwrap(), free_port());
@@ -73,7 +73,7 @@ impl Laptop {
             write!(keys, "command=\"{at}/login-{alias}\" {}", key(alias)).unwrap();
             writeln!(config, "Host {alias}\nIdentityFile {at}/{alias}\nPort {port}").unwrap();
         }
-        // What a configuration for logins may have must not get in the way.
+        // Options that are common for interactive logins must not interfere.
         write!(
             config,
             "Host *\nHostName 127.0.0.1\nIdentitiesOnly yes\nBatchMode yes\nUserKnownHostsFile {at}/known_hosts\n\
@@ -90,11 +90,11 @@ impl Laptop {
         fs::write(path("sshd_config"), settings).unwrap();
         fs::create_dir(path("hosts")).unwrap();
         std::os::unix::fs::symlink(paths::program(), path("hosts/postroad")).unwrap();
-        // ssh finds its configuration by the user's account, whatever HOME says.
+        // ssh locates its configuration through the user's account and ignores HOME.
         script(&path("bin/ssh"), &format!("exec {} -F {at}/ssh_config \"$@\"", ssh.display()));
         script(&path("bin/xdg-open"), &format!("echo \"$1\" >{at}/opening; mv {at}/opening {at}/opened"));
         if rustix::process::geteuid().is_root() {
-            // Root's sshd needs this empty directory, which otherwise its service makes.
+            // When run as root, sshd needs this empty directory, which its service normally creates.
             fs::create_dir_all("/run/sshd").unwrap();
         }
         let sshd =
@@ -118,7 +118,7 @@ impl Laptop {
         let mut command = Command::new(paths::program());
         command.env_clear().env("USER", "kim").env("HOME", self.home.path()).env("XDG_RUNTIME_DIR", self.home.path());
         command.env("PATH", format!("{}:/usr/bin:/bin", self.path("bin").display()));
-        // Root's default is the machine's own directory.
+        // For root, the default would be the machine's real data directory.
         command.env("STATE_DIRECTORY", self.path("data"));
         command.args(shlex::split(line).unwrap()).current_dir(self.home.path()).stdin(Stdio::null());
         command
@@ -135,14 +135,14 @@ impl Laptop {
         CommandOutput { exit: output.status.code().unwrap_or(-1), json, text }
     }
 
-    /// The aliases on which commands were run since the last call.
+    /// Returns the aliases on which commands were run since the last call.
     pub(super) fn logins(&self) -> Vec<String> {
         let text = fs::read_to_string(self.path("logins")).unwrap_or_default();
         fs::write(self.path("logins"), "").unwrap();
         text.lines().map(str::to_owned).collect()
     }
 
-    /// How many ssh connections were ever made.
+    /// Returns the total number of ssh connections so far.
     pub(super) fn connections(&self) -> usize {
         fs::read_to_string(self.path("sshd.log")).unwrap().matches("Accepted publickey").count()
     }

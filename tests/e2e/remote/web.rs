@@ -1,4 +1,4 @@
-//! `console --web` on a laptop: a console of its own, which asks and acts over ssh.
+//! Tests `console --web` on a laptop, which runs a local console that queries and operates the cluster over ssh.
 
 use std::{
     fs,
@@ -19,7 +19,7 @@ fn start(laptop: &Laptop, line: &str) -> Process {
     Process::start("the console", &mut laptop.command(line), &laptop.path("console.log")).unwrap()
 }
 
-/// Every user of the laptop can read the arguments of `xdg-open`, so the key is not among them.
+/// Every user of the laptop can read the arguments of `xdg-open`, so they must not include the key.
 pub(super) fn the_browser_is_redirected_once(laptop: &Laptop) {
     let mut console = start(laptop, "console --web");
     let printed = |text: &str| text.split_whitespace().find(|word| word.contains("/#key=")).map(str::to_owned);
@@ -33,7 +33,7 @@ pub(super) fn the_browser_is_redirected_once(laptop: &Laptop) {
     eventually("the port of the redirect is closed", || TcpStream::connect(address).is_err());
 }
 
-/// The workload `app` has written "began" on fra-1.
+/// Assumes that the workload `app` has written "began" on fra-1.
 pub(super) fn its_key_operates_as_the_user(laptop: &Laptop) {
     let mut console = start(laptop, "--json console --web");
     let printed = |text: &str| text.lines().find_map(|line| serde_json::from_str::<Value>(line).ok());
@@ -69,8 +69,8 @@ pub(super) fn its_key_operates_as_the_user(laptop: &Laptop) {
     assert_eq!(kim.post("/logs/app", "").event("line"), "began");
 }
 
-/// Only the `postroad` on the path finds the node, as only sudo does for a user of its host. So a button must go
-/// through the context, and not take its target for `--context localhost`.
+/// Only the `postroad` in `PATH` can reach the node, just as a user on the node's host can only reach it through sudo.
+/// A button must therefore go through the context, and must not treat its target as `--context localhost`.
 pub(super) fn a_context_on_this_machine_operates(laptop: &Laptop) {
     let login = laptop.path("login-ams-1");
     script(&laptop.path("bin/postroad"), &format!("SSH_ORIGINAL_COMMAND=\"postroad $*\" exec {}", login.display()));

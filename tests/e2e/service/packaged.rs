@@ -1,4 +1,4 @@
-//! A host that has the package's program, unit and user. `tests/release/package.rs` installs the package itself.
+//! Tests a host that has the package's binary, unit and user. `tests/release/package.rs` installs the actual package.
 
 use postroad_test_support::systemd::{INIT, Systemd, advice, first_step};
 
@@ -26,17 +26,17 @@ fn root_administers_a_node_that_runs_as_the_packages_user() {
     host.write("/etc/postroad/postroad.toml", 0o644, "# Nothing is set.\n");
     host.run(PACKAGE);
 
-    // A start that comes too early fails once, and leaves a directory of the service's user.
+    // A premature start fails once, and leaves a directory that is owned by the service's user.
     host.run("! systemctl start postroad");
     host.until("journalctl -u postroad | grep NOT_JOINED");
     assert_eq!(host.run("systemctl show --value -p NRestarts postroad; systemctl is-failed postroad"), "0\nfailed");
 
-    // Root does not follow that user's links with its own rights.
+    // Root does not follow that user's symbolic links with root privileges.
     host.write("/srv/precious", 0o600, "precious");
     host.run("ln -sf /srv/precious /var/lib/postroad/lock; chown -h postroad: /var/lib/postroad/lock");
     assert!(host.run(&format!("! postroad --json {INIT}")).contains("DATA_UNAVAILABLE"));
     assert_eq!(host.run("test ! -e /tmp/authority; rm /var/lib/postroad/*; cat /srv/precious"), "precious");
-    // Nor does it give keys to whoever has made a directory in /tmp.
+    // Root also does not hand keys to whoever created a directory in /tmp.
     let foreign = format!("install -d -o nobody -m 700 /tmp/data; ! postroad --data /tmp/data {INIT} 2>&1");
     assert!(host.run(&foreign).contains("DATA_OTHER_OWNER"));
 
@@ -45,7 +45,7 @@ fn root_administers_a_node_that_runs_as_the_packages_user() {
     assert_eq!(host.run("stat -c %U /tmp/authority"), "root");
     assert!(host.run("! postroad status 2>&1").contains("Start it: systemctl enable --now postroad"));
     host.run(&format!("postroad console --make-token kim; {ONLY_ITS_FILES}; systemctl enable --now postroad"));
-    // Root's check reads a secret as the node would.
+    // When root runs the check, it reads a secret with the node's permissions.
     let signed =
         "printf '[alert]\\nwebhook = \"http://127.0.0.1/\"\\nsecret_file = \"/srv/secret\"\\n' >/srv/signed.toml";
     host.run(&format!("umask 077; echo words >/srv/secret; {signed}"));
@@ -55,7 +55,7 @@ fn root_administers_a_node_that_runs_as_the_packages_user() {
     let as_other = "! HOME=/tmp setpriv --reuid nobody --regid nogroup --clear-groups postroad status 2>&1";
     assert!(host.run(as_other).contains("run the command with sudo"));
 
-    // A node that `join` runs itself also runs as the owner of its directory.
+    // A node that is started by `join` also runs as the owner of its directory.
     let join = host.until("postroad token create --role node --name web-1 | grep -o 'POSTROAD_JOIN_TOKEN=.*'");
     let second = host.run(&format!(
         "install -d -o postroad -g postroad /srv/second
@@ -64,7 +64,7 @@ fn root_administers_a_node_that_runs_as_the_packages_user() {
     assert_eq!(host.until("stat -c %U /srv/second/api.sock"), "postroad");
     stop(&host, &second);
 
-    // In the foreground the node gives up root, but for the capabilities of its unit.
+    // In the foreground, the node drops root privileges, except for the capabilities that its unit grants.
     let node = host.run("systemctl stop postroad; postroad node >/tmp/log 2>&1 & echo $!");
     host.until("postroad node list");
     let status = host.run(&format!("grep -E '^(Uid|CapPrm)' /proc/{node}/status | tr '\\t' ' '"));
@@ -72,14 +72,14 @@ fn root_administers_a_node_that_runs_as_the_packages_user() {
     let capabilities = host.run("echo $((0x$(sed -n 's/^CapPrm:.//p' /proc/self/status) & 0x1400))");
     let capabilities: u64 = capabilities.parse().unwrap();
     assert_eq!(status, format!("Uid: {user} {user} {user} {user}\nCapPrm: {capabilities:016x}"));
-    // So does a later worker, and the programs that it starts get none.
+    // A later worker does the same, and the programs that it starts get no capabilities.
     let worker = host.run("postroad --json node reload | grep -oP '\"worker\":\\K[0-9]+'");
     let status = host.run(&format!("grep -E '^Cap(Prm|Amb)' /proc/{worker}/status | tr '\\t' ' '"));
     assert_eq!(status, format!("CapPrm: {capabilities:016x}\nCapAmb: {:016x}", 0));
     stop(&host, &node);
     host.run(ONLY_ITS_FILES);
 
-    // A unit of the administrator's exists only while the package's does not fit.
+    // A unit in `/etc` only exists while the package's unit does not fit the configuration.
     let said = host.follow("postroad service install", "To start it");
     assert!(said.starts_with("the package's unit fits"), "{said}");
     assert!(host.run(&format!("test ! -e {OWN_UNIT}; ! postroad service remove --yes 2>&1")).contains("disable --now"));

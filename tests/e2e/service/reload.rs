@@ -1,4 +1,4 @@
-//! SIGHUP to a node.
+//! Tests sending SIGHUP to a node.
 
 use std::{
     fs::{self, Permissions},
@@ -49,11 +49,11 @@ fn sighup_replaces_the_worker_only_for_keys_that_need_it() {
     };
 
     reload("[log]\nlevel = \"loud\"\n", "configuration not reloaded", PATIENCE);
-    // The line has the level info.
+    // This line is logged at the info level.
     reload("", "configuration reloaded", PATIENCE);
     assert!(!hosts.log(0).contains("new worker") && !hosts.log(0).contains("node started"), "{}", hosts.log(0));
     renew();
-    // By itself the node would look 30 s after the last reload.
+    // Without the signal, the node would only check 30 s after the last reload.
     reload("", "the new certificate is in use", Duration::from_secs(25));
     assert_eq!(hosts.worker(0), first);
 

@@ -1,4 +1,5 @@
-//! What `postroad setup` asks the program on a host. `tests/release/setup.rs` has the whole command.
+//! Tests the queries that `postroad setup` makes to the binary on a host. `tests/release/setup.rs` tests the whole
+//! command.
 
 use std::{
     io::{BufRead as _, BufReader, Write as _},
@@ -23,7 +24,7 @@ fn a_host_names_its_cluster_whether_or_not_its_node_runs() {
     assert_eq!(hosts.say(0, "service inspect").done()["member"], member);
 }
 
-/// The rest of the next line that begins so.
+/// Returns the rest of the next line that starts with `beginning`.
 fn read(child: &mut Child, beginning: &str) -> String {
     let mut lines = BufReader::new(child.stdout.as_mut().unwrap()).lines();
     lines.find_map(|line| Some(line.unwrap().strip_prefix(beginning)?.to_owned())).unwrap()
@@ -45,7 +46,7 @@ fn a_probe_reaches_a_running_node_and_another_probe_but_no_closed_port() {
     let reached: Value = serde_json::from_str(&read(&mut probes[0], "@postroad reached ")).unwrap();
     assert_eq!(reached, json!([true, true, false].map(|open| json!({ "resolves": true, "tcp": open, "udp": open }))));
     for mut probe in probes {
-        // This closes its input.
+        // `wait` closes the process's input.
         probe.wait().unwrap();
     }
 }

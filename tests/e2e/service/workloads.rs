@@ -1,10 +1,10 @@
-//! Replicas under a real systemd.
+//! Tests replicas under a real systemd.
 
 use std::{fs::File, io::read_to_string};
 
 use postroad_test_support::systemd::{INIT, Systemd};
 
-/// It takes a moment to stop, and notes when it has.
+/// A program that takes a second to stop, and records when it has stopped.
 const PROGRAM: &str = "#!/bin/sh
 trap 'sleep 1; echo replica >>/srv/stopped; exit' TERM
 echo $POSTROAD_EPOCH $(ulimit -Sn) $(id -un) $(sed -n 's/^0:://p' /proc/self/cgroup) >>/srv/started
@@ -45,7 +45,7 @@ fn replicas_have_delegated_cgroups_outlive_the_node_and_stop_in_order() {
         assert_eq!(host.run("find /sys/fs/cgroup -maxdepth 1 -name 'postroad*'"), "");
         assert_eq!(host.run("stat -c %U /run/postroad-secrets"), user);
 
-        // Only units of root can give a replica another user.
+        // Only units that run as root can run a replica as another user.
         let other = format!("workload add as-{user} --run /usr/bin/whoami --user nobody --on ams-1 --mode available");
         let (verb, expected) = if user == "root" { ("logs", "^nobody") } else { ("show", "does not run as root") };
         host.run(&format!("postroad {other} || true"));
@@ -58,7 +58,7 @@ fn replicas_have_delegated_cgroups_outlive_the_node_and_stop_in_order() {
             assert_eq!(host.run(&format!("systemctl is-active -q '{unit}'; cat /srv/started")), started, "{event}");
         }
 
-        // The node learns of a keeper's death, although that is not its child.
+        // The node detects a keeper's death even though the keeper is not its child.
         host.run(&format!("systemctl kill --kill-who=main --signal=KILL '{unit}'"));
         last = host.until("sed -n 2p /srv/started | grep .");
         host.until(RUNS);
@@ -68,7 +68,7 @@ fn replicas_have_delegated_cgroups_outlive_the_node_and_stop_in_order() {
         }
     }
 
-    // Without root the kernel refuses a new /proc where the present one is partly covered.
+    // Without root, the kernel refuses to mount a new /proc if the current one is partly covered by other mounts.
     host.run("umount /run/whole-proc");
     host.until(
         "postroad workload add second --run /bin/true --on ams-1 --mode available || true

@@ -1,4 +1,4 @@
-//! Versions that look well and are not, and hosts on which a good version cannot run.
+//! Tests versions that look healthy but are not, and hosts on which a good version cannot run.
 
 use std::{
     fs,
@@ -27,7 +27,8 @@ class Site(http.server.BaseHTTPRequestHandler):
 http.server.ThreadingHTTPServer(('127.0.0.1', int(sys.argv[1])), Site).serve_forever()
 ";
 
-/// Passes its check at `/up`, and answers all else with the status in `STATUS`. Files make it exit.
+/// A server that passes its health check at `/up`, and responds to everything else with the status in `STATUS`. Marker
+/// files make it fail or exit.
 const API: &str = "#!/usr/bin/python3
 import http.server, os, subprocess, threading
 WHO = subprocess.check_output(['hostname', '-I'], text=True).split()[0].split('.')[-1]
@@ -46,7 +47,7 @@ class Api(http.server.BaseHTTPRequestHandler):
 http.server.ThreadingHTTPServer(('127.0.0.1', 8080), Api).serve_forever()
 ";
 
-/// Three hosts that run [`API`] as the workload `api`. The first passes requests on.
+/// Three hosts that run [`API`] as the workload `api`. The first host is the ingress.
 struct Three(Hosts);
 
 impl Three {
@@ -67,7 +68,7 @@ impl Three {
         Some(three)
     }
 
-    /// How many of so many requests through the first host get this status.
+    /// Sends `requests` requests through the first host, and returns how many get this status.
     fn count(&self, requests: usize, status: u16) -> usize {
         let get = move || {
             let mut tcp = TcpStream::connect("127.0.0.1:8000").unwrap();
@@ -82,7 +83,7 @@ impl Three {
 }
 
 impl Drop for Three {
-    /// Replicas without a lease would outlive their nodes by minutes.
+    /// Stops the workload, because replicas without a lease would outlive their nodes by minutes.
     fn drop(&mut self) {
         self.0.say(0, "workload stop api");
     }
@@ -92,7 +93,8 @@ fn replicas(workload: &Value) -> &[Value] {
     workload["status"]["copies"].as_array().map_or(&[], Vec::as_slice)
 }
 
-/// A server with [`STRICT_SITE`], and the command of a version that answers its visitors with a status.
+/// Returns a server with [`STRICT_SITE`], and a function that builds the command for a version that responds to clients
+/// with a given status.
 fn site() -> Option<(Server, impl Fn(u16) -> String)> {
     let python = programs::find(&["python3"])?.remove(0);
     let server = Server::start("");
@@ -101,7 +103,7 @@ fn site() -> Option<(Server, impl Fn(u16) -> String)> {
     Some((server, move |status| format!("{} -I site.py {port} {status}", python.display())))
 }
 
-/// Changes the workload, and returns the exit status and all that the command says.
+/// Changes the workload, and returns the command's exit status and full output.
 fn set(server: &Server, flags: &[&str]) -> (i32, String) {
     let output = server.hosts.command(0, &[&["workload", "set", "app"], flags].concat()).output().unwrap();
     (output.status.code().unwrap(), String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned())
@@ -187,7 +189,7 @@ fn a_version_that_answers_with_errors_gets_its_share_and_fails_its_trial() {
     assert!(failed["revision"] == 3 && failed["error"]["reason"].to_string().contains("5xx"), "{failed}");
     assert_eq!(three.count(20, 200), 20);
 
-    // A restart cannot be rolled back, so its failed replica goes on running, here on the host of the ingress.
+    // A restart cannot be rolled back, so its failed replica keeps running, in this case on the ingress host.
     fs::write(hosts.path("errs"), "").unwrap();
     let restart = hosts.begin(0, "workload restart api");
     eventually("the restart halts", || {
@@ -253,7 +255,7 @@ fn a_stranger_gets_no_visitor_of_a_strict_replica() {
     let (hosts, networks) = (&three.0, three.0.networks());
     let stranger = networks.on(1, || TcpListener::bind("127.0.0.1:8081").unwrap());
     stranger.set_nonblocking(true).unwrap();
-    // With a check by TCP, a strict replica gets connections from its start.
+    // With a TCP health check, a strict replica receives connections as soon as it starts.
     hosts.say(0, "workload set api --port 8081 --health= --detach").done();
     hosts.until(0, "workload show api", |api| api["status"]["reason"].to_string().contains("another program"));
     let _visitor = networks.on(0, || TcpStream::connect("127.0.0.1:9000").unwrap());

@@ -1,4 +1,4 @@
-//! A real migration before the first start of a process, and before its updates.
+//! Runs a real migration before the first start of a process, and before each of its updates.
 
 use std::fs;
 
@@ -9,7 +9,7 @@ use super::Server;
 
 const APP: &str = "/bin/sh -c 'echo \"starts $VERSION on $(cat schema)\" >>history; exec sleep 600'";
 
-/// It waits while there is a file `locked`, and fails while there is a file `broken`.
+/// A migration that waits while the file `locked` exists, and fails while the file `broken` exists.
 const MIGRATE: &str = "echo \"migrates to $VERSION with $PASSWORD\"
 echo \"migrates to $VERSION\" >>history
 while [ -e locked ]; do sleep 0.1; done
@@ -37,7 +37,7 @@ fn a_migration_runs_once_before_each_revision_and_its_failure_stops_nothing() {
     fs::remove_file(server.path("broken")).unwrap();
     server.hosts.say(0, "workload retry app").done();
     server.hosts.say(0, "workload wait app").done();
-    // Its health check passes before its shell has written anything.
+    // The health check passes before the shell has written anything.
     eventually("the replica has begun", || history(&server).contains("starts 1"));
     assert_eq!(history(&server), "migrates to 1\nmigrates to 1\nstarts 1 on 1\n");
     let replica = server.keepers();

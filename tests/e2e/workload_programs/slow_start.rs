@@ -1,4 +1,4 @@
-//! Commands wait for a replica for as long as its node does.
+//! Commands wait for a replica to start for as long as its node does.
 
 use std::{thread::sleep, time::Duration};
 
@@ -6,7 +6,7 @@ use postroad_test_support::paths;
 
 use super::Server;
 
-/// Commands give up after 30 s in which no replica is starting.
+/// Longer than the 30 s after which commands give up if no replica is starting.
 const SLOW_START: Duration = Duration::from_secs(40);
 
 #[test]
