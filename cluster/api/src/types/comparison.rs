@@ -25,8 +25,8 @@ pub struct Origin {
     #[doc(hidden)]
     #[serde(skip_serializing_if = "Option::is_none")]
     pub container_names: Option<BTreeMap<String, String>>,
-    /// The hash for each service that Compose uses to tell whether a container is up to date. Without it, `docker
-    /// compose run` would recreate the services that it depends on.
+    /// The hash for each service that Compose uses to tell whether a container is up to date. Without it,
+    /// `docker compose run` would recreate the services that it depends on.
     #[doc(hidden)]
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub hashes: BTreeMap<String, String>,
