@@ -1,7 +1,7 @@
-//! The command line: `postroad NOUN VERB`, one file a command under `cli/`.
+//! The command line: `postroad NOUN VERB`, with one file per command under `cli/`.
 //!
-//! A command is a clap type with `run(&self, &Context) -> Result<Output, Failure>`. Its result is an [`Output`]:
-//! commands never print themselves, so that people and `--json` see the same facts.
+//! A command is a clap type with a method `run(&self, &Context) -> Result<Output, Failure>`. Commands return an
+//! [`Output`] instead of printing, so that the text and `--json` formats report the same facts.
 
 pub mod actor;
 pub mod address;
@@ -89,24 +89,29 @@ pub use crate::deprecated::in_cli::*;
     propagate_version = false,
     max_term_width = 100,
     after_help = "Example: postroad setup harbour root@ams-1 root@fra-1 root@par-1\n\n\
-                  Every command has its own --help, with an example.\n\
-                  Exit status: 0 done, 1 failed, 2 usage error, 3 refused by a rule, 4 not reachable, 5 timed out, \
-                  6 plan has found changes."
+                  Run any command with --help to see its flags and an example.\n\n\
+                  To protect data, use backups for nightly backups of workload data and the cluster state, or \
+                  backup to save only the cluster state to a file. To get it back, use workload restore for one \
+                  workload's data, restore for the cluster state, or recover after losing hosts.\n\n\
+                  To install a new release, use upgrade, which installs this machine's release over SSH, or update, \
+                  which distributes a signed release through the cluster.\n\n\
+                  Exit status: 0 success, 1 failure, 2 usage error, 3 rejected by a rule, 4 unreachable, 5 timed \
+                  out, 6 plan found changes."
 )]
 pub struct Cli {
-    /// What every command takes.
+    /// The global flags.
     #[command(flatten)]
     pub global: Global,
-    /// The command.
+    /// The subcommand to run.
     #[command(subcommand)]
     pub noun: Noun,
 }
 
-/// Makes [`Noun`] and its `run`. `Top => top,` becomes the variant `Top(top::Command)` and, in `run`, an arm
+/// Generates [`Noun`] and its `run` method. `Top => top,` expands to the variant `Top(top::Command)` and a match arm
 /// that calls `command.run(context)`.
 macro_rules! commands {
     ($($noun:ident => $file:ident,)*) => {
-        /// Every command. What it says of itself in the help stands above its `Command`, and its group in `help.rs`.
+        /// The top-level commands. A command's help text is the doc comment on its `Command`. `help.rs` sets its group.
         #[derive(Debug, Subcommand)]
         #[allow(missing_docs, reason = "a text here would replace the command's own in the help")]
         #[allow(clippy::large_enum_variant, reason = "a process has one")]
@@ -118,7 +123,7 @@ macro_rules! commands {
             /// Runs the command.
             ///
             /// # Errors
-            /// Why it was not done.
+            /// Returns the command's error.
             pub fn run(&self, context: &Context) -> Result<Output, Failure> {
                 let (noun, mut output) = match self {
                     $(Self::$noun(command) => (stringify!($file), command.run(context)?),)*
@@ -178,7 +183,7 @@ commands! {
     Recover => recover,
 }
 
-/// Reads the command line, runs the command and prints its result.
+/// Parses the command line, runs the command and prints its result.
 pub fn main() -> ExitCode {
     if let Some(exit) = crate::supervisor::resume() {
         return exit;
@@ -219,7 +224,7 @@ pub fn main() -> ExitCode {
 mod tests {
     use super::*;
 
-    /// Every command with its full name.
+    /// Collects all subcommands recursively, each with its full name.
     fn commands(command: &clap::Command, words: &[String], found: &mut Vec<(String, clap::Command)>) {
         for child in command.get_subcommands() {
             let words = [words, &[child.get_name().to_owned()]].concat();

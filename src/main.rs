@@ -1,18 +1,18 @@
-//! The entry point of the `postroad` program. It prepares the process and calls [`postroad::cli::main`], which parses
-//! the command line, runs the command and prints its result. `src/lib.rs` has a map of the program.
+//! The entry point of the `postroad` binary. It prepares the process and calls [`postroad::cli::main`], which parses
+//! the command line, runs the command and prints its result. `src/lib.rs` has an overview of the code.
 
 #[cfg(all(target_os = "linux", target_env = "gnu"))]
 use std::ffi::{c_char, c_int, c_long};
 
-/// The program uses mimalloc because every read needs a large buffer. The system's allocator returns the pages of each
-/// buffer to the kernel and requests them again, which makes up more than a tenth of the cost of a transfer.
+/// Every read needs a large buffer. The system allocator returns each buffer's pages to the kernel and requests them
+/// again, which accounts for more than a tenth of the cost of a transfer. mimalloc avoids that.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-/// Restricts the program's lookups of names to `files` and `dns`, which glibc has built in since 2.34.
+/// Restricts name lookups to `files` and `dns`, which are built into glibc since 2.34.
 ///
-/// A static glibc would otherwise load the modules that `/etc/nsswitch.conf` names. Those are built for the host's
-/// glibc, and may crash in ours.
+/// A static glibc would otherwise load the modules listed in `/etc/nsswitch.conf`. Those modules are built for the
+/// host's glibc and may crash with ours.
 #[cfg(all(target_env = "gnu", target_feature = "crt-static"))]
 #[allow(unsafe_code, reason = "no crate has this function of <nss.h>")]
 fn use_built_in_name_services() {
@@ -37,10 +37,10 @@ fn use_built_in_name_services() {
     }
 }
 
-/// Takes the place of `__isoc23_strtol`, as `src/build.rs` tells the linker.
+/// Replaces `__isoc23_strtol`, through a linker flag in `src/build.rs`.
 ///
-/// With GCC 15 and glibc 2.38 or later, that is the name of the `strtol` by which mimalloc reads its options. The two
-/// differ only for the bases 0 and 2, and mimalloc asks for 10.
+/// With GCC 15 and glibc 2.38 or later, the `strtol` calls that parse mimalloc's options resolve to that symbol. The
+/// two functions differ only for bases 0 and 2, and mimalloc uses base 10.
 #[cfg(all(target_os = "linux", target_env = "gnu"))]
 #[allow(unsafe_code, reason = "only a symbol of this name keeps the program from needing glibc 2.38")]
 // SAFETY: no library defines this name. The linker sends only calls of `__isoc23_strtol` here, and this is the
@@ -56,11 +56,11 @@ unsafe extern "C" fn __wrap___isoc23_strtol(text: *const c_char, end: *mut *mut 
 fn main() -> std::process::ExitCode {
     #[cfg(all(target_env = "gnu", target_feature = "crt-static"))]
     use_built_in_name_services();
-    // Huge pages are turned off because they delay packets. The first touch of one clears 2 MiB, and the kernel may
-    // have to make room first; several in a row can take 150 ms and more. An emulator such as QEMU refuses the call,
-    // and the program works without it.
+    // Disable transparent huge pages, because they delay packets. The first access to one zeroes 2 MiB, and the kernel
+    // may have to free memory first. Several in a row can take 150 ms or more. Emulators such as QEMU reject the call,
+    // which is harmless.
     let _ = rustix::thread::disable_transparent_huge_pages(true);
-    // This program also runs as a replica's keeper and as its first process. Those bypass the command line.
+    // This binary also runs as a replica's keeper and as its first process. Both bypass the command line parser.
     if let Some(exit) = postroad_services::workload::run_beside_replica(std::env::args_os()) {
         return exit;
     }

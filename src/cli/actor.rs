@@ -1,4 +1,4 @@
-//! `postroad actor`: what one actor does, its state, its last messages, and its past.
+//! `postroad actor`: shows an actor's state, recent messages and history.
 
 use std::path::PathBuf;
 
@@ -11,15 +11,15 @@ use serde_json::Value;
 
 use super::{Context, read};
 
-/// Show one actor (an internal task of a node): its state, messages and history
+/// Show the state, messages and history of an actor (a task inside a node)
 #[derive(Debug, Args)]
 #[command(after_help = "Example: postroad actor node/control\n\n\
-                        Shows the state that the actor last published, and what its last message changed. This also \
-                        works while the actor is stuck or dead. --at recomputes an earlier state from the actor's \
-                        journal. --save writes the messages up to that state to a file, which developers can replay \
-                        with simulations replay.")]
+                        Shows the state that the actor last published and what its last message changed, even if \
+                        the actor is stuck or dead. --at recomputes an earlier state from the actor's journal. \
+                        --save writes the messages up to that state to a file, which developers can replay with \
+                        simulations replay.")]
 pub struct Command {
-    /// The actor's path, as postroad top shows it
+    /// The actor's path, as shown by postroad top
     path: String,
     /// The node that runs the actor [default: the node on this host]
     #[arg(long, value_name = "NAME")]
@@ -27,7 +27,7 @@ pub struct Command {
     /// Show the state after the event with this number, instead of the current state
     #[arg(long, value_name = "EVENT")]
     at: Option<u64>,
-    /// How many of the latest messages to show
+    /// Number of recent messages to show
     #[arg(long, value_name = "COUNT", default_value_t = 12, value_parser = clap::value_parser!(u64).range(1..=256))]
     messages: u64,
     /// Write the messages up to the shown state to this file, for simulations replay
@@ -35,7 +35,8 @@ pub struct Command {
     save: Option<PathBuf>,
 }
 
-/// What the recordings of all releases have. The file gets the answer as it is, since its other fields tell its format.
+/// The fields that recordings have in every release. The response is saved unchanged, because its other fields identify
+/// its format.
 #[derive(Deserialize)]
 struct Recording {
     node: String,
@@ -45,10 +46,10 @@ struct Recording {
 }
 
 impl Command {
-    /// Sends the request and formats the answer.
+    /// Sends the request and formats the response.
     ///
     /// # Errors
-    /// When the node does not answer or has no such actor, or the file cannot be written.
+    /// Fails if the node is unreachable, the actor does not exist, or the file cannot be written.
     pub fn run(&self, context: &Context) -> Result<Output, Failure> {
         if let Some(file) = &self.save {
             return self.save(context, file);
@@ -59,7 +60,7 @@ impl Command {
         Ok(output)
     }
 
-    /// The request for the node and the event that the flags name.
+    /// Adds the `--on` and `--at` values to the request.
     fn select(&self, request: Request<Value>) -> Request<Value> {
         request
             .query("node", self.on.as_deref().unwrap_or_default())

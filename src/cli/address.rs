@@ -1,4 +1,4 @@
-//! `postroad address list`: whether each HTTP address is online.
+//! `postroad address list`: shows whether each HTTP address is online.
 
 use std::{
     thread::sleep,
@@ -14,7 +14,7 @@ use postroad_api::{Failure, Output, endpoint};
 
 use super::{Context, read};
 
-/// How long the command waits for checks. A program that hangs is found after 12 s, and heard of 2 s later.
+/// How long to wait for pending checks. A hung program is detected after 12 s and reported 2 s later.
 const CHECKS_WAIT: Duration = Duration::from_secs(15);
 
 /// Check the HTTP addresses of workloads and links
@@ -27,16 +27,16 @@ pub struct Command {
 
 #[derive(Debug, Subcommand)]
 enum Verb {
-    /// Have each ingress node send a request to its addresses, and list up to 1,000 of them, the worst first
+    /// Check the addresses from each ingress node and list up to 1,000 of them, worst first
     #[command(after_help = "Example: postroad address list")]
     List,
 }
 
 impl Command {
-    /// Runs the verb.
+    /// Runs the subcommand.
     ///
     /// # Errors
-    /// When the node does not answer.
+    /// Fails if the node is unreachable.
     pub fn run(&self, context: &Context) -> Result<Output, Failure> {
         let Verb::List = self.verb;
         let deadline = Instant::now() + CHECKS_WAIT;

@@ -1,4 +1,4 @@
-//! `postroad alert list|test`: lists the open alerts, and tests whether messages arrive.
+//! `postroad alert list|test`: lists open alerts and tests their delivery.
 
 use clap::{Args, Subcommand};
 use postroad_api::{
@@ -15,12 +15,12 @@ use postroad_host::output::{
 
 use super::Context;
 
-/// List open alerts, and test whether alert messages arrive
+/// List open alerts and test alert delivery
 #[derive(Debug, Args)]
 #[command(after_help = "Example: postroad alert test\n\n\
-                        Alerts go to a webhook, a program or mail addresses. Configure these integrations under \
-                        [alert] in the postroad.toml of every control node. The keys are explained by: postroad \
-                        config example")]
+                        Alerts can be sent to a webhook, a program or email addresses. Configure these integrations \
+                        under [alert] in the postroad.toml of every control node. For a description of the keys, \
+                        run: postroad config example")]
 pub struct Command {
     #[command(subcommand)]
     verb: Verb,
@@ -28,19 +28,19 @@ pub struct Command {
 
 #[derive(Clone, Copy, Debug, Subcommand)]
 enum Verb {
-    /// List the open alerts: when each began, when it was sent, and which deliveries failed
+    /// List open alerts with their start time, notification time and failed deliveries
     #[command(after_help = "Example: postroad alert list")]
     List,
-    /// Send a test message through every integration that is configured on this node, and show the results
+    /// Send a test message through every integration configured on this node
     #[command(after_help = "Example: postroad alert test")]
     Test,
 }
 
 impl Command {
-    /// Runs the verb.
+    /// Runs the subcommand.
     ///
     /// # Errors
-    /// When no control node answers, or this one has no integration.
+    /// Fails if no control node is reachable, or if this node has no integration configured.
     pub fn run(&self, context: &Context) -> Result<Output, Failure> {
         match self.verb {
             Verb::List => {

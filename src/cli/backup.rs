@@ -1,4 +1,4 @@
-//! `postroad backup`: writes the cluster's state to one encrypted file.
+//! `postroad backup`: writes the cluster state to a single encrypted file.
 
 pub(super) mod file;
 
@@ -17,23 +17,25 @@ use serde_json::json;
 use self::file::Lock;
 use super::{Context, init, passphrase};
 
-/// Write the cluster's state and secrets to an encrypted file
+/// Save the cluster state and secrets to an encrypted file (no workload data)
 #[derive(Debug, Args)]
 #[command(after_help = "Example: postroad backup harbour.backup\n\n\
-                        Run this on a control node that runs. The file is in the age format, and whoever can open it \
-                        can read every secret. A restore needs the cluster's authority file too, which is not in \
-                        the backup.")]
+                        This is a one-time backup of the cluster state, which postroad restore reads. It does not \
+                        include your workloads' data. For nightly backups of both, use: postroad backups\n\n\
+                        Run this command on a running control node. The file is encrypted with age, and anyone who \
+                        can decrypt it can read every secret. To restore it, you also need the authority file (the \
+                        cluster's root CA), which is not part of the backup.")]
 pub struct Command {
     /// The file to write, or - for standard output
     #[arg(value_name = "FILE")]
     file: PathBuf,
-    /// Replace an earlier backup in that file, once the new one is complete
+    /// Overwrite an existing backup file after the new backup is complete
     #[arg(long)]
     replace: bool,
-    /// Read the backup's passphrase from this file instead of asking for it
+    /// Read the backup's passphrase from this file instead of prompting for it
     #[arg(long, value_name = "FILE", conflicts_with = "recipients")]
     passphrase_file: Option<PathBuf>,
-    /// Encrypt to this public key of age-keygen instead of a passphrase; repeat for several
+    /// Encrypt to this age public key instead of a passphrase (can be repeated)
     #[arg(long = "recipient", value_name = "KEY")]
     recipients: Vec<String>,
 }
@@ -42,14 +44,14 @@ impl Command {
     /// Writes the backup.
     ///
     /// # Errors
-    /// When the file exists or cannot be written, or this is no running control node.
+    /// Fails if the file exists or cannot be written, or if the node is not a running control node.
     pub fn run(&self, context: &Context) -> Result<Output, Failure> {
         let is_stream = file::is_standard_stream(&self.file);
         let shown = if is_stream { "to standard output".into() } else { quoted_path(&self.file) };
         self.check_destination(context)?;
         let lock = self.lock()?;
         let answer = context.send(endpoint::BACKUP.request())?;
-        // `read` is not used, because its error would quote the answer, which is the unencrypted backup.
+        // Do not use `read` here: its error would quote the response, which is the unencrypted backup.
         let document: BackupDocument = serde_json::from_value(answer.data)
             .map_err(|_| Failure::failed("ANSWER_MALFORMED", "the node's answer has an unknown format"))?;
         let written = file::encrypt(&document, lock).and_then(|bytes| write(&self.file, &bytes).map(|()| bytes.len()));
@@ -99,7 +101,7 @@ impl Command {
     }
 }
 
-/// A file of the final name is always complete, so a job that copies backups never takes half of one.
+/// Writes the file atomically, so that a job that copies backups never picks up a partial one.
 fn write(path: &Path, bytes: &[u8]) -> io::Result<()> {
     if file::is_standard_stream(path) {
         let mut stdout = io::stdout().lock();
@@ -111,6 +113,6 @@ fn write(path: &Path, bytes: &[u8]) -> io::Result<()> {
     if written.is_err() {
         let _ = fs::remove_file(&partial);
     }
-    // This empty write syncs the directory, which makes the new name durable.
+    // The empty write syncs the directory, which makes the rename durable.
     written.and_then(|()| init::write(&mut file, &[], path))
 }

@@ -1,5 +1,8 @@
-//! `postroad balancer`: `database` and `media` run a balancer without a cluster; `add`, `set`, `list`, `show` and `remove`
-//! manage those that nodes run for the cluster; `status`, `check` and `example` are for both.
+//! `postroad balancer`: runs and manages database and media balancers.
+//!
+//! - `database` and `media` run a standalone balancer.
+//! - `add`, `set`, `list`, `show` and `remove` manage the balancers that run on a cluster's nodes.
+//! - `status`, `check` and `example` work for both kinds.
 
 mod cluster;
 mod media;
@@ -41,9 +44,9 @@ use crate::supervisor::Plan;
 #[derive(Debug, Args)]
 #[command(alias = "balance")]
 #[command(after_help = "Example: postroad balancer database --config proxy.toml\n\n\
-                        Without a cluster, the commands database and media run a balancer from its own file. In a \
-                        cluster, database balancers run on nodes: use add, set, list, show and remove. For a \
-                        cluster's media balancers, see: postroad media status")]
+                        The database and media subcommands run a standalone balancer from its own configuration \
+                        file. In a cluster, database balancers run on nodes, and you manage them with add, set, \
+                        list, show and remove. For a cluster's media balancers, see: postroad media status")]
 pub struct Command {
     #[command(subcommand)]
     verb: Verb,
@@ -52,50 +55,51 @@ pub struct Command {
 #[derive(Debug, Subcommand)]
 #[allow(clippy::doc_markdown, reason = "people read these as help, where backticks are noise")]
 enum Verb {
-    /// Run a database balancer: writes go to the primary, reads to the read replicas
+    /// Run a database balancer that sends writes to the primary and reads to the read replicas
     #[command(after_help = "Example: postroad balancer database --config proxy.toml\n\n\
                             The balancer runs in the foreground until SIGTERM or Ctrl-C, and notifies systemd when \
-                            it is ready. SIGHUP applies the program and the configuration that are on disk, and keeps \
-                            the open connections. The monitoring account's password can be given in $POSTROAD_PROXY_PASSWORD.\n\n\
+                            it is ready. SIGHUP reloads the binary and the configuration from disk without dropping \
+                            connections. You can pass the monitoring account's password in \
+                            $POSTROAD_PROXY_PASSWORD.\n\n\
                             Limits: a connection with mixed reads and writes must use the rw port. A read on the ro \
                             port may miss a write that was just made. KILL, cancel requests and connection ids \
-                            belong to the database node that the connection reached. The exception is PostgreSQL's \
-                            unencrypted cancel request on ro, which goes to all nodes.")]
+                            belong to the database node that the connection reached. The exception is an \
+                            unencrypted PostgreSQL cancel request on the ro port, which is sent to all nodes.")]
     Database {
-        /// Append the log to this file [default: proxy.log_file of the configuration, else standard error]
+        /// Append the log to this file [default: proxy.log_file in the configuration, otherwise standard error]
         #[arg(long, value_name = "FILE")]
         log: Option<PathBuf>,
     },
-    /// Run a media balancer: Media over QUIC clients go to the media relay of their namespace
+    /// Run a media balancer that sends Media over QUIC clients to the media relay for their namespace
     #[command(after_help = "Example: postroad balancer media --table media.toml --listen 0.0.0.0:443 --certificate \
                             media.pem --key media.key\n\n\
                             The balancer runs in the foreground until SIGTERM or Ctrl-C, and notifies systemd when \
-                            it is ready. SIGHUP reloads the table; an invalid table is ignored.\n\n\
-                            Without a cluster, the balancer checks the media relays' health itself, and the table's \
-                            keys balancers, max_age_seconds and load_max_percent have no effect.")]
+                            it is ready. SIGHUP reloads the table. An invalid table is ignored.\n\n\
+                            A standalone balancer checks the health of the media relays itself, and ignores the \
+                            table keys balancers, max_age_seconds and load_max_percent.")]
     Media(media::Media),
-    /// Add a database balancer to the cluster, and choose the nodes that run it
+    /// Add a database balancer to the cluster and choose the nodes that run it
     #[command(
         after_help = "Example: postroad balancer add orders --to db-1=10.0.0.1:5432 --to db-2=10.0.0.2:5432 --on \
                       web-1\n\n\
-                      Each node named by --on needs a file with the balancer's ports and monitoring account. Name \
+                      Each node listed with --on needs a file with the balancer's ports and monitoring account. Add \
                       that file under [balancers] in the node's postroad.toml, as orders = FILE, before or after \
-                      this command. For a template: postroad balancer example"
+                      you run this command. For a template, run: postroad balancer example"
     )]
     Add(cluster::Add),
-    /// Change a balancer's database nodes, without dropping connections, or the nodes that run it
+    /// Change a balancer's database nodes (without dropping connections) or the nodes that run it
     #[command(after_help = "Example: postroad balancer set orders --to db-3=10.0.0.3:5432 --without db-1")]
     Set(cluster::Set),
     /// List the cluster's database balancers
     #[command(after_help = "Example: postroad balancer list")]
     List,
-    /// Show one of the cluster's balancers; on a node that runs it, also where connections go and why
+    /// Show a balancer, including its routing decisions if it runs on this node
     #[command(after_help = "Example: postroad balancer show orders")]
     Show {
         /// The balancer's name
         name: Name,
     },
-    /// Remove a balancer from the cluster: its ports and connections close on every node that runs it
+    /// Remove a balancer from the cluster, closing its ports and connections on every node
     #[command(after_help = "Example: postroad balancer remove orders --yes")]
     Remove {
         /// The balancer's name
@@ -104,42 +108,42 @@ enum Verb {
         #[arg(long)]
         yes: bool,
     },
-    /// Ask a running balancer where connections go and why
+    /// Show where a running balancer sends connections, and why
     #[command(after_help = "Example: postroad balancer status --admin 127.0.0.1:9444\n\n\
-                            With --config, the command uses the admin port of that balancer configuration. If the \
-                            file is a node's configuration, it uses the port of the only balancer under [balancers], \
-                            or else the default port.")]
+                            If --config is a balancer's configuration, the command uses the admin port in that \
+                            file. If it is a node's configuration, the command uses the port of the only balancer \
+                            under [balancers], or the default port if there is none.")]
     Status {
-        /// The balancer's admin port [default: proxy.admin of --config, else 127.0.0.1:9444]
+        /// The balancer's admin address [default: proxy.admin in the --config file, otherwise 127.0.0.1:9444]
         #[arg(long, value_name = "ADDRESS")]
         admin: Option<SocketAddr>,
     },
-    /// Report every error in a balancer's configuration, or in a media table
+    /// Validate a balancer configuration or a media table
     #[command(after_help = "Example: postroad balancer check proxy.toml")]
     Check {
         /// The file to check
         file: PathBuf,
-        /// Check the file for a balancer in a cluster, where the cluster holds the list of database nodes
+        /// Check the file for use in a cluster, which provides the list of database nodes
         #[arg(long)]
         role: bool,
         /// Check the file as a media table [default: detected from its keys]
         #[arg(long, conflicts_with = "role")]
         media: bool,
     },
-    /// Print an example configuration for a database balancer, with every key explained
+    /// Print a commented example configuration for a database balancer
     #[command(after_help = "Example: postroad balancer example > proxy.toml")]
     Example {
-        /// Print a media table instead
+        /// Print an example media table instead
         #[arg(long)]
         media: bool,
     },
 }
 
 impl Command {
-    /// Runs the verb.
+    /// Runs the subcommand.
     ///
     /// # Errors
-    /// What kept the balancer from running, or that it does not answer.
+    /// Fails if the balancer cannot start or is unreachable.
     pub fn run(&self, context: &Context) -> Result<Output, Failure> {
         match &self.verb {
             Verb::Database { log } => {
@@ -200,7 +204,8 @@ impl Command {
     }
 }
 
-/// The admin port by `--config`. That may be a node's file or a media table, since `POSTROAD_CONFIG` holds for all commands.
+/// Finds the admin address from `--config`. The file may also be a node's configuration or a media table, because
+/// `POSTROAD_CONFIG` applies to all commands.
 fn configured_admin(file: &Path, context: &Context) -> Result<SocketAddr, Failure> {
     let failure = match admin_address(file) {
         Ok(address) => return Ok(address),
@@ -225,7 +230,7 @@ fn configured_admin(file: &Path, context: &Context) -> Result<SocketAddr, Failur
     }
 }
 
-/// Whether `--config` is the file of a node whose only balancer is one for media, which has no admin port.
+/// Returns whether `--config` belongs to a node that only runs a media balancer, which has no admin port.
 fn is_media_node(context: &Context) -> bool {
     let loaded = context.global.config.as_ref().and_then(|_| context.load_config().ok());
     loaded.is_some_and(|loaded| loaded.config.media.listen.is_some() && loaded.config.balancers.is_empty())
@@ -236,7 +241,7 @@ fn media_status(context: &Context) -> Result<Output, Failure> {
     Ok(Output { human: grid::text(&grid::media::status(&page), context.style), ..output })
 }
 
-/// The default address of a balancer's admin port.
+/// Returns the default admin address of a balancer.
 fn default_admin() -> SocketAddr {
     let key = balancer::SCHEMA.find("proxy", "admin").and_then(|key| key.default);
     key.and_then(|text| text.parse().ok()).expect("a test checks every default")
@@ -283,7 +288,7 @@ fn text(status: &BalancerStatus, style: Style) -> String {
         let say = |what: &str, why: &Option<String>| why.as_ref().map(|why| format!("  {} {what}: {why}", report.node));
         lines.extend(say("is excluded", &report.aside));
         lines.extend(say("gets no reads", &report.no_reads).filter(|_| report.healthy));
-        // An excluded node is shown with its failures already.
+        // The failures of an excluded node are already shown above.
         lines.extend(say("last probe", &report.probe_error).filter(|_| report.healthy));
     }
     lines.join("\n")
@@ -291,7 +296,7 @@ fn text(status: &BalancerStatus, style: Style) -> String {
 
 fn row(node: &NodeStatus) -> [String; 12] {
     let report = &node.report;
-    // Its last known epoch is in --json.
+    // If the role is unknown, the last known epoch appears only in `--json`.
     let known = report.role.is_some();
     let lag = match (report.lag_bytes, report.lag_ms) {
         (Some(bytes), Some(ms)) => format!("{} {:.1} s", format::bytes(bytes), ms as f64 / 1e3),

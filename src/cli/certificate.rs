@@ -1,4 +1,4 @@
-//! `postroad certificate list|enable|disable|renew`: the certificates of the names that the ingress serves with TLS.
+//! `postroad certificate list|enable|disable|renew`: manages the TLS certificates that the ingress serves.
 
 use std::{
     path::{Path, PathBuf},
@@ -30,18 +30,18 @@ const OUTCOME: &str = "Orders run in the background; see their outcome: postroad
 
 pub(super) const LETS_ENCRYPT: &str = "https://acme-v02.api.letsencrypt.org/directory";
 
-/// The authorities that have a name, with their directories.
+/// Short names of well-known certificate authorities, with their ACME directory URLs.
 const AUTHORITIES: [(&str, &str); 2] =
     [("letsencrypt", LETS_ENCRYPT), ("letsencrypt-staging", "https://acme-staging-v02.api.letsencrypt.org/directory")];
 
-/// How long a change of a workload waits for the ingress nodes to report on a new name. They report at once.
+/// How long a workload change waits for the ingress nodes to report on a new host name. They report immediately.
 const REPORT_WAIT: Duration = Duration::from_secs(2);
 
-/// Show the certificates of the HTTP ingress, and have the cluster order them
+/// Manage TLS certificates for the HTTP ingress
 #[derive(Debug, Args)]
 #[command(after_help = "Example: postroad certificate list\n\n\
-                  Each host name of an https:// address needs a certificate. It comes from a file on the ingress \
-                  node, or the cluster orders and renews it by ACME.")]
+                        Each host name in an https:// address needs a certificate. You can provide it as a file on \
+                        the ingress node, or let the cluster order and renew it through ACME.")]
 pub struct Command {
     #[command(subcommand)]
     verb: Verb,
@@ -49,29 +49,31 @@ pub struct Command {
 
 #[derive(Debug, Subcommand)]
 enum Verb {
-    /// List each host name with its certificate's source and expiry, the next order and the last error
+    /// List host names with their certificate source, expiry, next order and last error
     #[command(after_help = "Example: postroad certificate list")]
     List,
-    /// Have the cluster order and renew a certificate for each name that has no file
+    /// Order and renew certificates automatically for host names that have no certificate file
     #[command(after_help = "Example: postroad certificate enable letsencrypt --agree-terms\n\n\
-                  The terms of Let's Encrypt are at https://letsencrypt.org/repository/. A public authority publishes \
-                  each name for which it issues a certificate. Naming another authority replaces all certificates.")]
+                            The Let's Encrypt terms of service are at https://letsencrypt.org/repository/. A public \
+                            certificate authority (CA) publishes every name that it issues a certificate for. \
+                            Switching to another CA replaces all certificates.")]
     Enable {
         /// letsencrypt, letsencrypt-staging, or the URL of an ACME directory
         authority: String,
-        /// Agree to the authority's terms of service
+        /// Agree to the CA's terms of service
         #[arg(long, required = true)]
         agree_terms: bool,
-        /// A PEM file with the root certificate of a private authority's server [default: the host's authorities]
+        /// A PEM file with the root certificate of a private CA's server [default: the host's trusted CAs]
         #[arg(long, value_name = "FILE")]
         ca: Option<PathBuf>,
     },
-    /// Stop ordering and renewing; the present certificates stay in use
+    /// Stop ordering and renewing certificates, but keep using the current ones
     #[command(after_help = "Example: postroad certificate disable")]
     Disable,
-    /// Order a certificate with a new key now, without waiting for its time
+    /// Order a certificate with a new key now, ahead of its scheduled renewal
     #[command(after_help = "Example: postroad certificate renew shop.example.org\n\n\
-                  The command returns at once. Let's Encrypt issues five certificates a week for one name.")]
+                            The command returns immediately, and the order runs in the background. Let's Encrypt \
+                            issues at most five certificates per week for the same name.")]
     Renew {
         /// The host name
         name: String,
@@ -79,10 +81,10 @@ enum Verb {
 }
 
 impl Command {
-    /// Runs the verb.
+    /// Runs the subcommand.
     ///
     /// # Errors
-    /// When the file cannot be read, the node does not answer, or the cluster refuses.
+    /// Fails if the file cannot be read, the node is unreachable, or the cluster rejects the request.
     pub fn run(&self, context: &Context) -> Result<Output, Failure> {
         let request = match &self.verb {
             Verb::List => endpoint::CERTIFICATE_PAGE.request(),
@@ -139,7 +141,7 @@ fn list(page: &CertificatePage, context: &Context) -> String {
     lines.join("\n\n")
 }
 
-/// One word if all nodes agree, and otherwise one for each node.
+/// Formats the certificate's source: once if all nodes agree, otherwise per node.
 fn source(known: &CertificateStatus) -> String {
     let word = |source: Option<Source>| source.map_or("not reported", Source::as_str);
     match known.nodes.split_first() {
@@ -148,7 +150,7 @@ fn source(known: &CertificateStatus) -> String {
     }
 }
 
-/// One time if the nodes' certificates end together, and otherwise one for each node.
+/// Formats the expiry time: once if it is the same on all nodes, otherwise per node.
 fn expiry(known: &CertificateStatus, now: WallTime) -> String {
     let ends = || known.nodes.iter().filter_map(|node| Some((relative_time(node.expires?, now), &node.node)));
     let first = known.expires.map(|at| relative_time(at, now)).unwrap_or_default();
@@ -160,7 +162,7 @@ fn next_order(known: &CertificateStatus, now: WallTime) -> Option<String> {
     running.or_else(|| known.next_attempt.map(|at| relative_time(at.max(now), now)))
 }
 
-/// What is wrong with a name, and what to do.
+/// Describes the problem with a host name's certificate, if any, and how to fix it.
 fn trouble(known: &CertificateStatus) -> Option<String> {
     let text = match (&known.problem, &known.hint) {
         (Some(problem), Some(hint)) => format!("{problem}. {hint}"),
@@ -169,7 +171,7 @@ fn trouble(known: &CertificateStatus) -> Option<String> {
     Some(printable(&text).into_owned())
 }
 
-/// A name's certificate in the description of a workload.
+/// Summarizes a certificate for a workload's description.
 pub(super) fn describe(known: &CertificateStatus, now: WallTime) -> String {
     let parts = [
         Some(format!("{}: certificate: {}", known.name, source(known))),
@@ -180,8 +182,8 @@ pub(super) fn describe(known: &CertificateStatus, now: WallTime) -> String {
     printable(&parts.into_iter().flatten().collect::<Vec<_>>().join("; ")).into_owned()
 }
 
-/// Warnings about the names of a workload whose addresses have just changed. The change is made, so a failure to find
-/// out is no error.
+/// Returns certificate warnings for a workload whose addresses just changed. Request errors are ignored, because the
+/// change has already been made.
 pub(super) fn warnings(context: &Context, workload: &Name) -> Vec<String> {
     let deadline = Instant::now() + REPORT_WAIT;
     loop {

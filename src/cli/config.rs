@@ -1,4 +1,4 @@
-//! `postroad config check|show|example`.
+//! `postroad config check|show|example`: validates and shows a node's configuration.
 
 pub(super) mod start;
 
@@ -26,34 +26,34 @@ pub struct Command {
 
 #[derive(Debug, Subcommand)]
 enum Verb {
-    /// Report every error in a configuration
+    /// Validate a configuration file and report all errors
     #[command(after_help = "Example: postroad config check postroad.toml\n\n\
                             The check opens the same files as the node, so run it as the node's user. The exit \
-                            status is 0 if there is no error, 3 if the first error is a refusal by a rule, and 1 \
-                            otherwise.")]
+                            status is 0 if there are no errors, 3 if the first error is a rejection by a rule, and \
+                            1 otherwise.")]
     Check {
         /// The file to check [default: this node's configuration file]
         file: Option<PathBuf>,
     },
-    /// Show each effective value and where it comes from
+    /// Show the effective configuration and the source of each value
     #[command(after_help = "Example: postroad config show")]
     Show,
-    /// Print an example configuration, with every key explained
+    /// Print a commented example configuration
     #[command(after_help = "Example: postroad config example > postroad.toml")]
     Example,
 }
 
 impl Command {
-    /// Runs the verb.
+    /// Runs the subcommand.
     ///
     /// # Errors
-    /// When the configuration cannot be read or is wrong.
+    /// Fails if the configuration is unreadable or invalid.
     pub fn run(&self, context: &Context) -> Result<Output, Failure> {
         match &self.verb {
             Verb::Check { file } => {
                 let file = file.clone().or_else(|| context.global.config.clone());
                 let loaded = config::load(&Sources::of_process(file, context.global.data.clone()))?;
-                // The files must be readable for the user that runs the node.
+                // The files must be readable by the user that runs the node.
                 let _owner = postroad_host::system::owner::act_as(&loaded.config.node.data)?;
                 let warnings = start::check(&loaded)?;
                 Ok(check(&loaded).warn(warnings))
@@ -67,7 +67,7 @@ impl Command {
     }
 }
 
-/// The result of a check that has found no error.
+/// Returns the summary for a check that found no errors.
 pub(super) fn checked(warnings: &[String]) -> String {
     match warnings.len() {
         0 => "nothing is wrong".to_owned(),

@@ -1,5 +1,5 @@
-//! `postroad connect`: what ssh runs on a host for a command on another machine. It writes one line of greeting, and
-//! then copies bytes between its standard streams and one connection to the node.
+//! `postroad connect`: the remote end of a command that reaches a node over SSH. It prints a greeting line, then
+//! proxies its stdin and stdout to a single connection to the node.
 
 use std::{
     fs::File,
@@ -25,26 +25,26 @@ use tokio::time::timeout;
 
 use super::{Context, deploy_key};
 
-/// The console is on this host, and answers at once or never.
+/// The console is on this host, so it responds immediately or not at all.
 const CONSOLE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// A node waits 2 s for its leader, and then says that it has none.
+/// A node waits 2 s for a leader before it reports that there is none.
 const CONTACT_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Connect standard input and output to this host's node; commands on other machines run this over ssh
+/// Connect standard input and output to this host's node (used by remote commands over SSH)
 #[derive(Debug, Args)]
 #[command(after_help = "Example: postroad connect\n\n\
-                        The first line of the output says whether the node runs. After it, the input goes to the \
-                        node's API socket, and the output comes from there. A user without a node of their own \
-                        reaches the host's service through sudo.")]
+                        The first line of output reports whether the node is running. After that line, standard \
+                        input and output are connected to the node's API socket. If you have no node of your own, \
+                        the command uses sudo to reach the host's service.")]
 pub struct Command {
     /// Connect to the node's console instead of its API
     #[arg(long)]
     console: bool,
-    /// Limit the connection to what a deploy key of this name may do; postroad deploy-key prints the command
+    /// Restrict the connection to the permissions of this deploy key (see postroad deploy-key)
     #[arg(long, value_name = "NAME", requires = "workload", conflicts_with = "console")]
     key: Option<Name>,
-    /// A workload of the deploy key; repeat for each
+    /// A workload that the deploy key may deploy (can be repeated)
     #[arg(long, value_name = "NAME", requires = "key")]
     workload: Vec<Name>,
 }
@@ -53,7 +53,7 @@ impl Command {
     /// Copies bytes until the node closes the connection.
     ///
     /// # Errors
-    /// When the node does not run. The greeting has the failure too.
+    /// Fails if the node is not running. The error is also sent in the greeting.
     pub fn run(&self, context: &Context) -> Result<Output, Failure> {
         if io::stdin().is_terminal() {
             return Err(Failure::usage("postroad connect is what other commands run over ssh, and takes no terminal")
@@ -62,14 +62,14 @@ impl Command {
         let opened = if self.console { console(context) } else { self.api(context) };
         let envelope = opened.as_ref().map_or_else(Failure::envelope, |(_, data)| json!({ "data": data }));
         let lost = |error: io::Error| Failure::unreachable(format!("the connection has ended: {error}"));
-        // Without the buffer of `stdout`, which waits for the ends of lines.
+        // Bypass `stdout`, which is line-buffered.
         let mut output = File::from(io::stdout().as_fd().try_clone_to_owned().map_err(lost)?);
-        // A login's scripts may have printed half a line.
+        // Start with a newline, because a login script may have printed an unterminated line.
         output.write_all(format!("\n{GREETING}{envelope}\n").as_bytes()).map_err(lost)?;
         let mut node = File::from(opened?.0);
         let mut to_node = node.try_clone().map_err(lost)?;
         thread::spawn(move || {
-            // However the input ends, the node sees its end, and closes the connection.
+            // Whether the input ends with EOF or an error, the node sees EOF and closes the connection.
             let _ = copy(&mut io::stdin().lock(), &mut to_node);
             let _ = shutdown(&to_node, Shutdown::Write);
         });
@@ -86,7 +86,7 @@ impl Command {
     }
 }
 
-/// How well this host's node can answer for its cluster. It is null for a node of an earlier release.
+/// Returns how well this host's node is connected to its cluster, or null if the node runs an older release.
 fn contact(context: &Context) -> Result<Value, Failure> {
     let client = context.client()?;
     let request = endpoint::CONTACT_PAGE.request();
@@ -98,7 +98,7 @@ fn contact(context: &Context) -> Result<Value, Failure> {
     })
 }
 
-/// Copies through a buffer. `io::copy` would use `splice`, which holds a pipe's lock while it waits for a socket.
+/// Copies through a buffer. `io::copy` would use `splice`, which holds the pipe's lock while it waits on the socket.
 fn copy(from: &mut impl Read, to: &mut impl Write) -> io::Result<()> {
     let mut buffer = vec![0; 64 << 10];
     loop {
@@ -111,7 +111,7 @@ fn copy(from: &mut impl Read, to: &mut impl Write) -> io::Result<()> {
     }
 }
 
-/// One connection to the API's socket. With a key, the node limits the connection to what that key may do.
+/// Connects to the API socket. If `key` is given, the node restricts the connection to that key's permissions.
 fn api(context: &Context, key: Option<&DeployKey>) -> Result<UnixStream, Failure> {
     let client = context.client()?;
     context.block_on(async {
@@ -124,15 +124,15 @@ fn api(context: &Context, key: Option<&DeployKey>) -> Result<UnixStream, Failure
     })
 }
 
-/// One connection to the console, and the scheme of its address.
+/// Connects to the console. Also returns the greeting data, which includes the URL scheme.
 fn console(context: &Context) -> Result<(OwnedFd, Value), Failure> {
     let (stream, scheme) = own_console(context)?;
     Ok((stream.into(), json!({ "scheme": scheme, "contact": contact(context)? })))
 }
 
-/// A connection to the console of this host's node, and `http` or `https`.
+/// Connects to the console of this host's node. Also returns its scheme, `http` or `https`.
 pub(super) fn own_console(context: &Context) -> Result<(TcpStream, &'static str), Failure> {
-    // While the node is down, another program may have the port.
+    // Check that the node is running first. Otherwise another program may be listening on the port.
     api(context, None)?;
     let console = context.locate_node()?.console;
     let off = |why: String| {

@@ -1,4 +1,4 @@
-//! `postroad console`: the console in this terminal.
+//! `postroad console`: opens the console in the terminal or in a browser.
 
 mod browser;
 mod sockets;
@@ -18,24 +18,25 @@ use serde_json::json;
 
 use super::Context;
 
-/// Show the whole fleet in this terminal: nodes, links, balancers, relays
+/// Open an interactive view of the cluster's nodes, links, balancers and relays
 #[derive(Debug, Args)]
 #[command(after_help = "Example: postroad console\n\n\
-                        Press ? for the keys. Any node shows the whole fleet. The same pages are served to browsers at \
-                        console.listen, by default http://127.0.0.1:9440. From another machine, use --web with a \
-                        context, or set console.certificate and use a token with the role read.")]
+                        Press ? for keyboard shortcuts. Every node can show the whole cluster. The node also serves \
+                        the same pages to browsers at console.listen, by default http://127.0.0.1:9440. From \
+                        another machine, use --web with a context, or set console.certificate and use a token with \
+                        the read role.")]
 pub struct Command {
-    /// The node to show first [default: the one on this host]
+    /// The node to show first [default: the node on this host]
     #[arg(long, value_name = "NAME")]
     on: Option<String>,
-    /// Open the console in this machine's browser, with your rights; with a context, through ssh until Ctrl-C
+    /// Open the console in your browser, with your permissions. With a context, it uses SSH and runs until Ctrl-C
     #[arg(long, conflicts_with_all = ["on", "make_token"])]
     web: bool,
     /// Create a token with this name for the browser console, and print it once
     #[arg(long, value_name = "NAME", conflicts_with = "on")]
     make_token: Option<Name>,
-    /// What the token allows: read permits reading from other machines, act also the forms of the page Act, and operate
-    /// also logs and every button
+    /// The token's permissions: read allows viewing from other machines, act adds the forms on the Act page, and
+    /// operate adds logs and all buttons
     #[arg(long, value_enum, value_name = "ROLE", default_value_t = Role::Act, requires = "make_token")]
     role: Role,
 }
@@ -44,7 +45,7 @@ impl Command {
     /// Runs the console until the user quits.
     ///
     /// # Errors
-    /// When there is no terminal.
+    /// Fails if there is no terminal.
     pub fn run(&self, context: &Context) -> Result<Output, Failure> {
         if let Some(name) = &self.make_token {
             return make_token(context, name, self.role);
@@ -57,7 +58,7 @@ impl Command {
                 .hint("For scripts: postroad top --json, postroad diagnose --json"));
         }
         if context.is_remote()? {
-            // ssh may ask for a passphrase, which it cannot once the console has the terminal.
+            // Connect first, because SSH cannot prompt for a passphrase after the console takes over the terminal.
             context.send(endpoint::STATUS_SHOW.request())?;
         }
         terminal::run(context.client()?, self.on.clone()).map(|()| Output::default())

@@ -1,4 +1,4 @@
-//! What commands share: common flags, requests to the node, and common parsing, questions and formats.
+//! Code shared by all commands: global flags, requests to the node, value parsers, prompts and formatting.
 
 pub(super) mod route;
 
@@ -42,15 +42,15 @@ use crate::boot;
 
 const HEADING: &str = "Flags of every command";
 
-/// Flags of every command.
+/// The global flags.
 #[derive(Clone, Debug, Default, Args)]
 #[command(next_help_heading = HEADING, arg = context_flag())]
 #[allow(clippy::doc_markdown, reason = "people read these as help, where backticks are noise")]
 pub struct Global {
-    /// Print the result as JSON, for scripts
+    /// Print the result as JSON
     #[arg(long, global = true, display_order = 900)]
     pub json: bool,
-    /// The configuration file [default: /etc/postroad/postroad.toml for root, else in the user's XDG configuration
+    /// The configuration file [default: /etc/postroad/postroad.toml for root, otherwise in the user's XDG configuration
     /// directory]
     #[arg(
         long,
@@ -61,26 +61,26 @@ pub struct Global {
         display_order = 901
     )]
     pub config: Option<PathBuf>,
-    /// The data directory [default: $STATE_DIRECTORY, else /var/lib/postroad for root, else in the user's XDG state
-    /// directory]
+    /// The data directory [default: $STATE_DIRECTORY if set, /var/lib/postroad for root, otherwise in the user's XDG
+    /// state directory]
     #[arg(long, global = true, value_name = "DIR", display_order = 902)]
     pub data: Option<PathBuf>,
-    /// The node to talk to: its name in the context, or its API socket [default: api.socket of the configuration, else
-    /// api.sock in the data directory]
+    /// The node to connect to, by its name in the context or its API socket [default: api.socket in the configuration,
+    /// otherwise api.sock in the data directory]
     #[arg(long, global = true, value_name = "NODE", display_order = 903)]
     pub node: Option<PathBuf>,
 }
 
-/// `--context` is no field of [`Global`], since programs build that type with the fields that were released.
+/// Builds `--context`. It is not a field of [`Global`], because a new field would break code that constructs that type.
 fn context_flag() -> Arg {
-    let help = "The cluster to reach over ssh: a saved context, or ssh targets with commas between them [default: the \
-                node on this host, else the current context]";
+    let help = "The cluster to connect to over SSH: a saved context, or a comma-separated list of SSH targets \
+                [default: the node on this host, otherwise the current context]";
     let flag = Arg::new("context").long("context").global(true).value_name("CONTEXT").help(help).help_heading(HEADING);
     flag.env("POSTROAD_CONTEXT").hide_env_values(true).display_order(904)
 }
 
-/// The command with what holds for all arguments of all its verbs: a path may begin with `~/`, and an empty variable
-/// sets nothing.
+/// Applies two rules to all arguments of a command and its subcommands: `~/` in a path is expanded, and an empty
+/// environment variable counts as unset.
 pub(super) fn with_common_rules(command: clap::Command) -> clap::Command {
     let with_rules = |mut argument: Arg| {
         if argument.get_value_parser().type_id() == TypeId::of::<PathBuf>() {
@@ -92,22 +92,23 @@ pub(super) fn with_common_rules(command: clap::Command) -> clap::Command {
     command.mut_args(with_rules).mut_subcommands(with_common_rules)
 }
 
-/// What a command may use.
+/// The state that is passed to every command.
 #[derive(Clone, Debug)]
 pub struct Context {
-    /// The flags of every command.
+    /// The global flags.
     pub global: Global,
-    /// How to write for people.
+    /// The style of text output.
     pub style: Style,
-    /// The trace of the last change that the node was asked for.
+    /// The trace of the last change request sent to the node.
     changed: LastChange,
-    /// The exit status of a command that was run elsewhere, which becomes that of this process.
+    /// The exit status of a command that ran on another host. This process exits with the same status.
     pub(super) exit: Arc<OnceLock<ExitCode>>,
-    /// Set once a command that was run elsewhere has printed the result.
+    /// Set once a command that ran on another host has printed the result.
     pub(super) printed: Arc<OnceLock<()>>,
-    /// What the command line says about where requests go.
+    /// The destination for requests, as given on the command line.
     pub(super) wish: Wish,
-    /// Where they go. It is found once, so that all requests share their connection and what they know of the hosts.
+    /// The resolved destination. It is cached so that all requests share one connection and the known state of the
+    /// hosts.
     route: Arc<OnceLock<Result<Route, Failure>>>,
 }
 
@@ -126,7 +127,7 @@ impl Context {
         }
     }
 
-    /// A copy of the context that sends its requests where `wish` says.
+    /// Returns a copy of the context that routes its requests according to `wish`.
     pub(super) fn wishing(&self, wish: Wish) -> Self {
         Self { wish, route: Arc::default(), ..self.clone() }
     }
@@ -136,23 +137,23 @@ impl Context {
         self.route.get_or_init(find).as_ref().map_err(Clone::clone)
     }
 
-    /// Whether requests go to another host, so that this host's files say nothing about the node.
+    /// Returns whether requests go to another host. If so, local files do not describe the node.
     pub(super) fn is_remote(&self) -> Result<bool, Failure> {
         Ok(matches!(self.route()?, Route::Ssh(_)))
     }
 
-    /// The saved context that requests follow.
+    /// Returns the saved context in use, if any.
     pub(super) fn saved(&self) -> Result<Option<Saved>, Failure> {
         Ok(self.route()?.hosts().and_then(|hosts| hosts.saved.clone()))
     }
 
-    /// The same context, whose requests go to the first of these hosts that answers.
+    /// Returns a copy of the context that sends requests to the first of these hosts that responds.
     pub(super) fn through(&self, targets: Vec<Target>) -> Self {
         Self { route: Arc::new(OnceLock::from(Ok(Route::through(targets)))), ..self.clone() }
     }
 
-    /// A copy of the context that does not use the host of an untrusted node, unless that host is the only one or was
-    /// named.
+    /// Returns a copy of the context that avoids the host of an untrusted node, unless it is the only host or the user
+    /// selected a host explicitly.
     pub(super) fn avoiding(&self, node: &str) -> Result<Self, Failure> {
         let hosts = self.route()?.hosts().filter(|hosts| hosts.named.is_none());
         let Some(saved) = hosts.and_then(|hosts| hosts.saved.as_ref()) else { return Ok(self.clone()) };
@@ -164,52 +165,52 @@ impl Context {
         Ok(self.through(targets))
     }
 
-    /// Warnings about hosts that did not answer, so that another was asked.
+    /// Returns a warning for each host that was skipped because it did not respond.
     pub(super) fn skipped(&self) -> Vec<String> {
         let hosts = self.route.get().and_then(|route| route.as_ref().ok()?.hosts());
         hosts.map(|hosts| hosts.client.skipped()).unwrap_or_default()
     }
 
-    /// The trace of the last change that the node was asked for.
+    /// Returns the trace of the last change request sent to the node.
     pub(super) fn changed(&self) -> Option<TraceId> {
         self.changed.trace()
     }
 
-    /// The configuration, from `--config`, `--data`, the environment and the file.
+    /// Loads the configuration from `--config`, `--data`, the environment and the file.
     ///
     /// # Errors
-    /// When it cannot be read or is wrong.
+    /// Fails if the configuration is unreadable or invalid.
     pub fn load_config(&self) -> Result<Loaded, Failure> {
         boot::load_config(self.global.config.clone(), self.global.data.clone())
     }
 
-    /// The same for a command that only starts the node or talks to it, which may run a later release.
+    /// Loads the configuration for a command that only starts or contacts the node, which may run a newer release.
     pub(super) fn locate_node(&self) -> Result<Config, Failure> {
         boot::locate_node(self.global.config.clone(), self.global.data.clone())
     }
 
-    /// Runs a future on this thread, for commands that send a request and end. A node's own runtime is in `boot`.
+    /// Runs a future on this thread, for commands that send a request and exit. The node's own runtime is in `boot`.
     ///
     /// # Errors
-    /// Those of the future, or that no runtime could be started.
+    /// Returns the future's error, or an error if the runtime cannot be started.
     pub fn block_on<T>(&self, future: impl Future<Output = Result<T, Failure>>) -> Result<T, Failure> {
         postroad_client::runtime()?.block_on(future)
     }
 
-    /// Sends a request to the node, and reads its answer.
+    /// Sends a request to the node and parses the response.
     pub(super) fn call<A: DeserializeOwned>(&self, request: Request<A>) -> Result<(A, Output), Failure> {
         self.client()?.call(request)
     }
 
-    /// Sends a request to the node. The output has no text for people yet.
+    /// Sends a request to the node. The caller fills in the output's human-readable text.
     pub(super) fn send<A>(&self, request: Request<A>) -> Result<Output, Failure> {
         self.client()?.send(request)
     }
 
-    /// Sends a request for any path to the node. The output has no text for people yet.
+    /// Sends a request for an arbitrary path to the node. The caller fills in the output's human-readable text.
     ///
     /// # Errors
-    /// That the node does not run, or what it answered.
+    /// Fails if the node is not running or returns an error.
     pub fn ask(&self, method: Method, path: &str, body: Option<&Value>) -> Result<Output, Failure> {
         let client = self.client()?;
         let output = self.block_on(async { client.request(method, path, body).await })?;
@@ -217,10 +218,10 @@ impl Context {
         Ok(output)
     }
 
-    /// A client of the node on this host, or of the context's hosts.
+    /// Returns a client for the local node, or for the context's hosts.
     ///
     /// # Errors
-    /// When the configuration cannot be read or is wrong.
+    /// Fails if the configuration is unreadable or invalid.
     pub fn client(&self) -> Result<Client, Failure> {
         if let Route::Ssh(hosts) = self.route()? {
             return Ok(hosts.client.clone().noting(self.changed.clone()));
@@ -241,21 +242,21 @@ impl Context {
     }
 }
 
-/// An address that others dial, for clap.
+/// A clap value parser for an address that other hosts connect to.
 pub(super) fn host_port(text: &str) -> Result<String, BadValue> {
     keys::refuse_impossible(text)?;
     Ok(Kind::HostPort.check_text(text)?.to_string())
 }
 
-/// An address that this host alone dials, for clap.
+/// A clap value parser for an address that only this host connects to.
 pub(super) fn own_peer(text: &str) -> Result<String, String> {
     Kind::OwnPeer.check_text(text).map(|address| address.to_string())
 }
 
-/// Why clap refuses a value. A [`Failure`] keeps its code and exit status, and anything else is a usage error.
+/// The error of a clap value parser. A [`Failure`] keeps its code and exit status. Anything else is a usage error.
 pub(super) type BadValue = Box<dyn std::error::Error + Send + Sync>;
 
-/// The name for a new node: from the flag, from the configuration, else the host's.
+/// Chooses a new node's name: the flag, then the configuration, then the host name.
 pub(super) fn name_or_host(given: Option<&Name>, config: &Config) -> Result<Name, Failure> {
     given.cloned().or_else(|| config.node.name.clone()).or_else(boot::host_name).ok_or_else(|| {
         Failure::usage("this host's name is not a valid node name, which has 1 to 63 characters of a-z, 0-9 and -")
@@ -263,11 +264,11 @@ pub(super) fn name_or_host(given: Option<&Name>, config: &Config) -> Result<Name
     })
 }
 
-/// How the failure of a command begins that had no terminal to ask on. A command on another machine, which may be of
-/// another release, reads the question from it, so these words stay.
+/// The prefix of the error for a confirmation without a terminal. Do not change it: a remote CLI, possibly of another
+/// release, extracts the question from this message.
 pub(super) const NEEDS_CONFIRMATION: &str = "this needs a confirmation: ";
 
-/// Asks before something that cannot be undone.
+/// Asks for confirmation before an irreversible action.
 pub(super) fn confirm(yes: bool, what: &str) -> Result<(), Failure> {
     confirm_by("yes", yes, what)
 }
@@ -283,7 +284,7 @@ pub(super) fn confirm_by(word: &str, yes: bool, what: &str) -> Result<(), Failur
         return Err(refused());
     }
     let mut line = String::new();
-    // A closed terminal is no confirmation.
+    // A closed terminal does not count as confirmation.
     let asked = if from_console::is_run_by_console() {
         from_console::ask(what, word)
     } else {
@@ -293,7 +294,7 @@ pub(super) fn confirm_by(word: &str, yes: bool, what: &str) -> Result<(), Failur
     if answered.is_ok() && line.trim() == word { Ok(()) } else { Err(refused()) }
 }
 
-/// A duration in microseconds, for people: `4.1 ms`.
+/// Formats microseconds as milliseconds, such as `4.1 ms`.
 pub(super) fn milliseconds(us: u64) -> String {
     format!("{}.{} ms", us / 1_000, us % 1_000 / 100)
 }

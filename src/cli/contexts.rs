@@ -1,4 +1,4 @@
-//! `postroad context`: the clusters that this machine reaches over ssh.
+//! `postroad context`: manages the clusters that this machine connects to over SSH.
 
 pub(super) mod saved;
 
@@ -14,11 +14,12 @@ use serde_json::{Value, json};
 use self::saved::{Host, Saved};
 use super::{Context, context::route};
 
-/// List, add and choose the clusters that this machine reaches over ssh
+/// Manage the clusters that this machine connects to over SSH
 #[derive(Debug, Args)]
 #[command(after_help = "Example: postroad context list\n\n\
-                        A context is a list of a cluster's hosts. On a machine without a node, commands go to the \
-                        current context, by a host that has a leader. --context and POSTROAD_CONTEXT choose another.")]
+                        A context is a saved list of a cluster's hosts. On a machine without a node, commands use \
+                        the current context and connect to a host that can reach the leader. To use another \
+                        context, pass --context or set POSTROAD_CONTEXT.")]
 pub struct Command {
     #[command(subcommand)]
     verb: Verb,
@@ -29,42 +30,42 @@ enum Verb {
     /// List the contexts and their hosts
     #[command(after_help = "Example: postroad context list")]
     List,
-    /// Save the hosts of a running cluster as a context, or add hosts to one
+    /// Save a running cluster's hosts as a context, or add hosts to a context
     #[command(after_help = "Example: postroad context add harbour root@ams-1 root@fra-1 root@par-1\n\n\
-                            Each host is asked for its node's name, and nothing on it changes. The login must be \
-                            root, or able to use sudo, or the user that runs the node.")]
+                            The command asks each host for its node name and changes nothing on the host. The SSH \
+                            user must be root, a user with sudo access, or the user that runs the node.")]
     Add {
         /// The context's name
         name: Name,
-        /// A host, as user@host, an alias of ssh or ssh://user@host:port; name control nodes first
+        /// A host, as user@host, an SSH alias or ssh://user@host:port. List control nodes first
         #[arg(value_name = "TARGET", required = true)]
         targets: Vec<Target>,
-        /// The cluster's authority file on this machine, for commands that make control nodes
+        /// The local path of the authority file (the cluster's root CA), for commands that add control nodes
         #[arg(long, value_name = "FILE")]
         authority: Option<PathBuf>,
     },
-    /// Make a context the current one
+    /// Set the current context
     #[command(after_help = "Example: postroad context use harbour")]
     Use {
         /// The context's name
         name: String,
     },
-    /// Forget a context, or some of its hosts; the cluster and its authority file stay as they are
+    /// Remove a context or some of its hosts, without changing the cluster or its authority file
     #[command(after_help = "Example: postroad context remove harbour par-1")]
     Remove {
         /// The context's name
         name: Name,
-        /// Forget only the hosts of these nodes
+        /// Remove only the hosts of these nodes
         #[arg(value_name = "NODE")]
         nodes: Vec<Name>,
     },
 }
 
 impl Command {
-    /// Runs the verb.
+    /// Runs the subcommand.
     ///
     /// # Errors
-    /// When a context is unknown, its file cannot be used, or a host does not answer.
+    /// Fails if the context does not exist, its file cannot be read or written, or a host is unreachable.
     pub fn run(&self, context: &Context) -> Result<Output, Failure> {
         match &self.verb {
             Verb::List => list(context),
@@ -89,7 +90,7 @@ fn describe(saved: &Saved) -> Result<Value, Failure> {
     }))
 }
 
-/// Why commands do not follow the current context.
+/// Returns a warning if something overrides the current context.
 fn overruled(context: &Context) -> Option<String> {
     match &context.wish.context {
         Some(other) => Some(format!("--context or POSTROAD_CONTEXT chooses {other:?}, whichever context is current")),
@@ -160,7 +161,7 @@ fn add(context: &Context, name: &Name, targets: &[Target], authority: Option<&Pa
         known.get_or_insert(status);
     }
     saved.authority = authority.map(Path::to_owned).or(saved.authority);
-    // A further context must not change where commands go.
+    // Adding another context must not change which cluster commands go to.
     let is_first = saved::names()?.is_empty();
     let before = saved::current()?;
     if let Some(before) = before.map(|before| Saved::read(&before)).transpose()?.flatten() {
@@ -179,8 +180,8 @@ fn add(context: &Context, name: &Name, targets: &[Target], authority: Option<&Pa
     Ok(Output::new(describe(&saved)?, human).warn(overruled(context)))
 }
 
-/// Takes a node that the cluster has removed out of the command's context, so that no later command sends it a secret.
-/// Returns a warning if it has to stay.
+/// Drops a removed node from the context in use, so that no later command sends it a secret. Returns a warning if the
+/// node could not be dropped.
 pub(super) fn forget_removed_node(context: &Context, node: &str) -> Option<String> {
     let mut saved = context.saved().ok()??;
     let position = saved.hosts.iter().position(|host| host.node.as_str() == node)?;
@@ -210,7 +211,7 @@ fn remove(name: &Name, nodes: &[Name]) -> Result<Output, Failure> {
             return Ok(Output::new(describe(&saved)?, human));
         }
     }
-    // A file that is damaged can be removed too.
+    // Allow removing a corrupt file too.
     let authority = match saved::named(name.as_str()) {
         Ok(saved) => saved.authority,
         Err(failure) if failure.code == "CONTEXT_UNKNOWN" => return Err(failure),

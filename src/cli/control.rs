@@ -1,4 +1,4 @@
-//! `postroad control list|promote|demote|remove|recover|restore-report|connect|step-down`: the control nodes and their votes.
+//! `postroad control`: manages the control nodes and their votes.
 
 use std::path::{Path, PathBuf};
 
@@ -28,7 +28,7 @@ use tokio::runtime::Handle;
 use super::{Context, confirm, init, own_peer, passphrase, read, restore, segment, service::advice::Advice};
 use crate::boot::{self, OpenedNode};
 
-/// List, promote, demote and remove the control nodes, which hold the cluster's state
+/// Manage the control nodes, which store the cluster state
 #[derive(Debug, Args)]
 #[command(after_help = "Example: postroad control list")]
 pub struct Command {
@@ -38,31 +38,32 @@ pub struct Command {
 
 #[derive(Debug, Subcommand)]
 enum Verb {
-    /// List the control nodes: which ones vote, lead or lag behind
+    /// List the control nodes with their Raft role and replication lag
     #[command(after_help = "Example: postroad control list")]
     List,
-    /// Give this control node a vote and let it issue certificates; run this on the node itself
+    /// Allow this host's control node to vote and issue certificates
     #[command(after_help = "Example: postroad control promote ams-2 --authority harbour.authority\n\n\
-                            The command needs the cluster's authority file. It decrypts the file, certifies the node \
-                            and keeps nothing; the running node never sees the authority. Its keys never leave its \
-                            host, so run the command there, or through a context that has that host.")]
+                            The command needs the authority file (the cluster's root CA). It decrypts the file and \
+                            certifies the node without storing the authority, and the running node never sees it. \
+                            The node's keys never leave its host, so run the command on that host or through a \
+                            context that includes it.")]
     Promote {
         /// The name of the control node on this host
         name: String,
         /// The encrypted authority file that init wrote
         #[arg(long, value_name = "FILE")]
         authority: PathBuf,
-        /// Read the authority's passphrase from this file instead of asking for it
+        /// Read the authority's passphrase from this file instead of prompting for it
         #[arg(long, value_name = "FILE")]
         passphrase_file: Option<PathBuf>,
     },
-    /// Take away a control node's vote; the node still receives the Raft log
+    /// Remove a control node's vote (the node still receives the Raft log)
     #[command(after_help = "Example: postroad control demote ams-2")]
     Demote {
         /// The control node
         name: String,
     },
-    /// Remove a control node from the control plane and from the cluster, permanently
+    /// Permanently remove a control node from the control plane and the cluster
     #[command(after_help = "Example: postroad control remove ams-2 --yes")]
     Remove {
         /// The control node
@@ -71,42 +72,44 @@ enum Verb {
         #[arg(long)]
         yes: bool,
     },
-    /// Make this the only control node, after all others are permanently lost
+    /// Make this the only control node after all others are permanently lost
     #[command(after_help = "Example: postroad control recover --lost ams-1 --lost ams-2\n\n\
-                            Run this on a surviving control node, while its node is stopped. It is a last resort: \
-                            the cluster recovers by itself once more than half of the control nodes run, so bring \
-                            them back if you can. After this command the lost nodes can never return, and changes \
-                            that only they had are gone. Then start this node, and re-enrol or invite new hosts.")]
+                            This is a last resort. The cluster recovers automatically once a majority of the \
+                            control nodes is running, so bring them back if you can. After this command, the lost \
+                            nodes can never rejoin, and changes that only they had are lost.\n\n\
+                            Stop the node on a surviving control node's host and run this command there. Then start \
+                            the node, and re-enroll or invite new hosts. For a guided recovery over SSH, use: \
+                            postroad recover")]
     Recover {
-        /// A control node that is lost; repeat for each
+        /// A lost control node (can be repeated)
         #[arg(long, value_name = "NAME", required = true)]
         lost: Vec<String>,
         /// Do not ask for confirmation
         #[arg(long)]
         yes: bool,
     },
-    /// Show what was changed between the backup and the latest restore
+    /// Show what changed between the backup and the latest restore
     #[command(after_help = "Example: postroad control restore-report\n\n\
-                            Each node shows its last snapshot when it connects to the restored control node, so the \
-                            report grows until all nodes are back.")]
+                            Each node reports its last snapshot when it connects to the restored control node, so \
+                            the report is incomplete until all nodes have reconnected.")]
     RestoreReport {
-        /// Mark the report as read, which ends the problem in postroad status
+        /// Mark the report as read, which clears the problem in postroad status
         #[arg(long)]
         accept: bool,
     },
-    /// Tell the node on this host where a restored control node is
+    /// Point this host's node at a restored control node
     #[command(after_help = "Example: postroad control connect ams-1.example.com:9443\n\n\
-                            Nodes find a restored control node by themselves, at the address of a lost one or through \
-                            a relay. Use this on a node that can do neither.")]
+                            Nodes find a restored control node automatically, either at the address of a lost \
+                            control node or through a relay. Use this command on a node where neither works.")]
     Connect {
         /// The control node's address
         #[arg(value_name = "HOST:PORT", value_parser = own_peer)]
         address: String,
     },
-    /// Make another control node the leader
+    /// Transfer leadership to another control node
     #[command(after_help = "Example: postroad control step-down")]
     StepDown,
-    /// Create a cluster whose authority is at the other end of standard input and output; postroad setup runs this
+    /// Create a cluster, reaching the authority over standard input and output (used by postroad setup)
     #[command(
         hide = true,
         after_help = "Example: postroad control found harbour --name ams-1 --advertise \
@@ -116,10 +119,10 @@ enum Verb {
 }
 
 impl Command {
-    /// Runs the verb.
+    /// Runs the subcommand.
     ///
     /// # Errors
-    /// When the node does not answer, or the group refuses, for example because it would lose its majority.
+    /// Fails if the node is unreachable or the control plane rejects the request, for example to keep its quorum.
     pub fn run(&self, context: &Context) -> Result<Output, Failure> {
         match &self.verb {
             Verb::List => list(context),
@@ -199,7 +202,7 @@ fn recover(context: &Context, lost: &[String], yes: bool) -> Result<Output, Fail
     Ok(Output::new(json!({ "cluster": recovered.cluster, "lost": lost }), human))
 }
 
-/// Makes the control node behind `client` a voter that may sign. What is done already is not repeated.
+/// Makes the control node behind `client` a voter that can sign. Steps that are already done are skipped.
 pub(super) fn promote_with(client: &Client, name: &str, authority: &Authority) -> Result<Output, Failure> {
     promote_by(client, name, |keys| certify(authority, keys))
 }
@@ -208,7 +211,8 @@ pub(super) fn certify(authority: &Authority, keys: &ControlKeys) -> Result<Issue
     authority.certify(keys, now(), &SystemEntropy).map_err(|error| Failure::refused(error.code(), error.to_string()))
 }
 
-/// Promotes this node. The authority is opened here, never by the node, and only if its keys are not certified yet.
+/// Promotes this node. The CLI decrypts the authority, and only if the node's keys are not certified yet. The node
+/// never sees the authority.
 fn promote(context: &Context, name: &str, authority: &Path, passphrase_file: Option<&Path>) -> Result<Output, Failure> {
     promote_by(&context.client()?, name, |keys| {
         certify(&passphrase::open_authority_file(authority, passphrase_file)?, keys)
@@ -234,7 +238,7 @@ fn promote_by(
         (false, false) => format!("{node} was certified and votes already"),
         (true, false) => format!("{node} is certified: it can issue certificates and sign policies"),
         (false, true) => format!("{node} votes\nTo undo: postroad control demote {node}"),
-        // The operator's own machine is where the authority belongs.
+        // Over SSH, the authority file is on the operator's machine, so it does not need to be removed.
         (true, true) if client.target().is_some() => {
             format!("{node} is certified and votes\nTo undo: postroad control demote {node}")
         }

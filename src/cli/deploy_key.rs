@@ -1,4 +1,4 @@
-//! `postroad deploy-key`: the line of `authorized_keys` with which an ssh key can only deploy.
+//! `postroad deploy-key`: manages the `authorized_keys` line that restricts an SSH key to deploying.
 
 mod files;
 mod hosts;
@@ -24,43 +24,45 @@ use tokio::{net::UnixStream, time::timeout};
 use self::lines::Grant;
 use super::Context;
 
-/// More than the node's answer to a key.
+/// An upper bound on the size of the node's response to a deploy key.
 const ANSWER_BYTES_MAX: usize = 64 << 10;
 
-/// Install or revoke an ssh key that can only deploy, or print its line
+/// Install, revoke or print an SSH key that can only deploy
 #[derive(Debug, Args)]
 #[command(after_help = "Example: postroad deploy-key ci.pub --workload shop --install\n\n\
-                        --install and --revoke edit ~/.ssh/authorized_keys of each login of the context, and fail if \
-                        a host or a control node is left out. After --revoke, end the key's open ssh connections. \
-                        Without either flag, the command prints the line for that file.\n\n\
-                        The key can give these workloads new versions of their images, follow a rollout, roll back \
-                        and read logs. Its images run with the workloads' secrets and data, so it can read those.")]
+                        --install and --revoke edit ~/.ssh/authorized_keys for every SSH login in the context. They \
+                        fail if a host could not be updated or the context is missing a control node. After \
+                        --revoke, close the key's open SSH connections yourself. Without either flag, the command \
+                        prints the authorized_keys line.\n\n\
+                        The key can deploy new versions of these workloads' images, follow a rollout, roll back and \
+                        read logs. The images that it deploys have access to the workloads' secrets and data, so \
+                        the key's holder can read those too.")]
 pub struct Command {
-    /// The file with the public half of an ssh key
+    /// The SSH public key file
     #[arg(value_name = "PUBLIC_KEY")]
     file: PathBuf,
-    /// A workload to which the key may deploy; repeat for each. Only --revoke needs none
+    /// A workload that the key may deploy (can be repeated). Required unless --revoke is given
     #[arg(long, value_name = "NAME", required_unless_present = "revoke")]
     workload: Vec<Name>,
-    /// What the audit calls the key
+    /// The key's name in the audit log
     #[arg(long, value_name = "NAME", default_value = "ci")]
     name: Name,
-    /// Put the key on every host of the context, in place of its earlier line
+    /// Install the key on every host in the context, replacing its previous line
     #[arg(long)]
     install: bool,
-    /// Remove the key from every host of the context
+    /// Remove the key from every host in the context
     #[arg(long, conflicts_with_all = ["install", "workload", "name"])]
     revoke: bool,
 }
 
 impl Command {
-    /// Prints, installs or revokes the line. The cluster stores nothing, since the line is all that there is of a key.
+    /// Prints, installs or revokes the line. The line fully defines the deploy key, so the cluster stores nothing.
     ///
     /// # Errors
-    /// When the file has no public key, or there is no context. A host that fails sets the output's exit status.
+    /// Fails if the file has no public key or there is no context. A failure on a host sets the output's exit status.
     pub fn run(&self, context: &Context) -> Result<Output, Failure> {
         let key = public_key::read(&self.file)?;
-        // Base64 has no hyphen, so this can only match the type.
+        // Base64 has no hyphens, so this can only match the key type.
         if (self.install || self.revoke) && key.contains("-cert-") {
             let message = format!("{} is a certificate, and sshd lists only keys", self.file.display());
             return Err(Failure::usage(message).hint("Name the file of the public key itself"));
@@ -78,13 +80,13 @@ impl Command {
     }
 }
 
-/// Asks the node to restrict this connection to a deploy key. No byte from the key's holder may be sent before this has
-/// succeeded.
+/// Asks the node to restrict this connection to a deploy key. This must succeed before any data from the key's holder
+/// is forwarded.
 pub(super) async fn limit(stream: &mut UnixStream, key: &DeployKey) -> Result<(), Failure> {
     let address = endpoint::CONNECTION_LIMIT.with(key).call.address();
     let request = exchange::request(Method::POST, &address, Some(&json!(key)), "")?;
     let unanswered = |why: &dyn Display| Failure::unreachable(format!("the node did not answer: {why}"));
-    // The node sends nothing after its answer, so this reads no byte of a later one.
+    // The node sends nothing after this response, so this cannot consume part of a later response.
     let response = match timeout(TIMEOUT, postroad_http::exchange(stream, request, ANSWER_BYTES_MAX)).await {
         Ok(Ok(response)) => response,
         Ok(Err(error)) => return Err(unanswered(&error)),

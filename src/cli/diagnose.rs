@@ -1,4 +1,4 @@
-//! `postroad diagnose`: the state of the fleet, the checks of an incident, and what to do, to read or to send.
+//! `postroad diagnose`: runs the incident checks and recommends next steps, as a report or a support bundle.
 
 mod bundle;
 
@@ -19,30 +19,31 @@ use serde_json::json;
 
 use super::{Context, read};
 
-/// Check the relays and the fleet step by step, and say what to do
+/// Check the relays and the cluster, and recommend what to do
 #[derive(Debug, Args)]
 #[command(after_help = "Example: postroad diagnose --bundle incident.json\n\n\
-                        It checks each relay, also from the other nodes, and then the fleet. The report says what to \
-                        do, the worst first, and which checks have not passed. It contains names and addresses, but \
-                        no secrets.\n\n\
+                        Checks each relay, including from the other nodes, and then the cluster as a whole. The \
+                        report lists recommended steps, most urgent first, and the checks that did not pass. It \
+                        contains names and addresses, but no secrets.\n\n\
                         The exit status is 0 even if a check fails. In scripts, use postroad status.")]
 pub struct Command {
-    /// Also write the report, recent logs and this node's network settings to a new JSON file, without secrets
+    /// Write a support bundle to a new JSON file: the report, recent logs and this node's network settings, without
+    /// secrets
     #[arg(long, value_name = "FILE")]
     bundle: Option<PathBuf>,
-    /// Print only the part of a bundle that this host shows, for a command on another machine
+    /// Print only this host's part of a bundle (used by remote commands)
     #[arg(long, hide = true)]
     host_part: bool,
-    /// Also show every check, the nodes, relays, control plane and actors, and what would happen if a relay died
+    /// Also show all checks, nodes, relays, actors and the control plane, and what would happen if a relay failed
     #[arg(short, long)]
     verbose: bool,
 }
 
 impl Command {
-    /// Sends the request and formats the answer.
+    /// Sends the requests and formats the responses.
     ///
     /// # Errors
-    /// When the node does not answer, or the bundle cannot be written.
+    /// Fails if the node is unreachable or the bundle cannot be written.
     pub fn run(&self, context: &Context) -> Result<Output, Failure> {
         if self.host_part {
             return Ok(Output::new(bundle::of_this_host(context), ""));
@@ -61,7 +62,7 @@ impl Command {
         if self.verbose {
             let [checks, _] = grid::diagnosis::diagnosis(&diagnosis);
             grids.push(checks);
-            // With the release, the table of nodes would be cut to fit 100 columns; `node list` shows it.
+            // Omit the release column, which would get the table truncated at 100 columns. `node list` shows it.
             grids.extend(grid::overview(&fleet).into_iter().skip(1).map(|grid| grid.without(&["release"])));
             grids.extend(grid::control(&read(&control)?));
             grids.extend(grid::explain(&read(&why)?));
@@ -92,7 +93,7 @@ impl Command {
     }
 }
 
-/// The fleet's state, what to do, the checks that have failed, and the notes.
+/// Renders the cluster's state, the recommended steps, the failed checks and the notes.
 fn findings(fleet: &Overview, diagnosis: &Diagnosis, notes: &[String]) -> Vec<Grid> {
     let style = grid::overview::severity_style(fleet.severity);
     let head = wrap(&format!("{}: ", fleet.cluster), &fleet.sentence).into_iter().map(|line| cell(line).style(style));

@@ -1,5 +1,5 @@
-//! `postroad explain`: why a link's circuits are on their relays, what a relay carries, and what would happen if it
-//! died. For a workload: what the leader does next with it, or waits for.
+//! `postroad explain`: explains why a link's circuits use their relays, what a relay carries, and what would happen if
+//! it failed. For a workload, shows the leader's next step or what the leader is waiting for.
 
 use clap::Args;
 use postroad_admin::console::grid;
@@ -14,28 +14,30 @@ use postroad_host::output::{
 
 use super::{Context, read, segment};
 
-/// Explain why a link is on its relays, or what the leader does next with a workload
+/// Explain a link's choice of relays, or the leader's next step for a workload
 #[derive(Debug, Args)]
 #[command(alias = "why")]
 #[command(after_help = "Example: postroad explain db\n\n\
-                        For a link, shows each relay with its round trip from both ends, its role and why, and then \
-                        each circuit (connection between two nodes) that carries the link. For a relay, shows what it carries. For a link and a relay, \
-                        shows why the link does or does not use that relay. Each form also predicts what would \
-                        happen if a relay died now, using the code that would decide it.\n\n\
-                        For a workload, shows the change that the leader makes next, or what it waits for. A link or \
-                        a relay of the same name comes first. Then use: postroad workload explain NAME")]
+                        For a link, shows each relay's round-trip time from both ends, its role and the reason for \
+                        that role. It then lists the circuits (connections between two nodes) that carry the link. \
+                        For a relay, shows what it carries. For a link and a relay, shows why the link does or does \
+                        not use that relay. Each form also predicts what would happen if a relay failed now, using \
+                        the real failover logic.\n\n\
+                        For a workload, shows the leader's next change or what the leader is waiting for. A link or \
+                        relay with the same name takes precedence. In that case, use: postroad workload explain \
+                        NAME")]
 pub struct Command {
     /// A link, a relay or a workload [default: all links and relays]
     name: Option<String>,
-    /// A relay: explain why the link does or does not use it
+    /// Explain why the link does or does not use this relay
     relay: Option<String>,
 }
 
 impl Command {
-    /// Sends the request and formats the answer.
+    /// Sends the request and formats the response.
     ///
     /// # Errors
-    /// When the node does not answer, or nothing has that name.
+    /// Fails if the node is unreachable or the name is unknown.
     pub fn run(&self, context: &Context) -> Result<Output, Failure> {
         let relay = self.relay.as_deref().map(segment).transpose()?;
         let name = self.name.as_deref().map(segment).transpose()?;
@@ -47,7 +49,7 @@ impl Command {
     }
 }
 
-/// Where several things have the name, it means the link, or else the relay, or else the workload.
+/// Resolves `name` as a link first, then as a relay, then as a workload.
 fn explain_name(context: &Context, name: &str) -> Result<Output, Failure> {
     match explain_circuits(context, name, "") {
         Err(failure) if failure.code == "LINK_UNKNOWN" => {}
@@ -64,7 +66,7 @@ fn explain_name(context: &Context, name: &str) -> Result<Output, Failure> {
     }
 }
 
-/// The names of the links, relays and workloads. They serve only as suggestions, so a failed request is ignored.
+/// Returns the names of all links, relays and workloads. They are only used for suggestions, so errors are ignored.
 fn known_names(context: &Context) -> Vec<String> {
     let mut names = Vec::new();
     if let Ok((page, _)) = context.call(endpoint::EXPLAIN_PAGE.request()) {
@@ -84,14 +86,14 @@ fn unknown_name(name: &str, known: &[String]) -> Failure {
         .hint("See them: postroad link list, postroad relay list, postroad workload list")
 }
 
-/// An empty name stands for all links, or for all relays.
+/// An empty `link` or `relay` selects all links or all relays.
 fn explain_circuits(context: &Context, link: &str, relay: &str) -> Result<Output, Failure> {
     let mut output = context.send(endpoint::EXPLAIN_PAGE.request().query("link", link).query("relay", relay))?;
     output.human = grid::text(&grid::explain(&read(&output)?), context.style);
     Ok(output)
 }
 
-/// What the leader does next with a workload. Each concern that has work gets a line, and the first one decides.
+/// Shows the leader's next step for a workload. Each concern with pending work gets a line, and the first has priority.
 pub(super) fn explain_workload(context: &Context, name: &str) -> Result<Output, Failure> {
     let mut output = context.send(endpoint::WORKLOAD_PLAN.request(name))?;
     let plan: WorkloadPlan = read(&output)?;
@@ -107,7 +109,7 @@ pub(super) fn explain_workload(context: &Context, name: &str) -> Result<Output, 
     Ok(output)
 }
 
-/// The plan says what the leader waits for, but not why that takes long. The workload's status often knows.
+/// Appends the workload's problems. The plan shows what the leader is waiting for, and the status often explains why.
 fn add_troubles(context: &Context, name: &str, plan: Output) -> Output {
     let Ok((workload, _)) = context.call(endpoint::WORKLOAD_SHOW.request(name)) else { return plan };
     let Some(status) = &workload.status else { return plan };
@@ -121,7 +123,7 @@ fn add_troubles(context: &Context, name: &str, plan: Output) -> Output {
     Output { human, ..plan }
 }
 
-/// Why the workload is not as it should be, its open or failed rollout, and the replicas that have stopped.
+/// Describes why the workload is unhealthy, any rollout that is in progress or failed, and the replicas that stopped.
 fn describe_troubles(status: &WorkloadStatus, now: WallTime) -> Vec<String> {
     let mut lines = Vec::new();
     if let Some(reason) = &status.reason {
@@ -143,8 +145,8 @@ fn describe_troubles(status: &WorkloadStatus, now: WallTime) -> Vec<String> {
     lines
 }
 
-/// A node answers `NO_LEADER` only for a workload that it knows. After any other failure it is asked whether it knows
-/// this one, so that a mistyped name has the same code as ever.
+/// Returns whether `failure` means that the workload does not exist. A node returns `NO_LEADER` only for a known
+/// workload. Other failures need a second lookup, so that a mistyped name always gets the same error code.
 fn is_no_workload(context: &Context, name: &str, failure: &Failure) -> bool {
     if failure.code == code::NO_LEADER.as_str() {
         return false;

@@ -1,13 +1,14 @@
-//! The fleet as files: `postroad export`, `plan` and `apply`.
+//! Declarative configuration: `postroad export`, `plan` and `apply`. A fleet is a directory of files that describes a
+//! cluster's resources.
 //!
-//! | phase | module |
+//! | Step | Module |
 //! |---|---|
-//! | the keys of each kind of file | `forms` |
-//! | read what is wanted, and what is present | `directory`, `cluster` |
-//! | find what differs | `changes` |
-//! | check it by the cluster's own rules, and put it in order | `rehearsal` |
-//! | find what can be made side by side | `stages` |
-//! | what files cannot hold | `needs` |
+//! | Define the keys of each kind of file | `forms` |
+//! | Read the desired state and the current state | `directory`, `cluster` |
+//! | Compute the differences | `changes` |
+//! | Validate and order the changes with the cluster's own rules | `rehearsal` |
+//! | Find the changes that can run in parallel | `stages` |
+//! | List the prerequisites that files cannot describe | `needs` |
 
 pub mod apply;
 mod changes;

@@ -1,4 +1,4 @@
-//! `postroad health`: which servers clients can reach, what each prober has found, and the servers of each route.
+//! `postroad health`: shows which servers clients can reach, each prober's results, and the servers in each route.
 
 mod explain;
 mod route;
@@ -24,15 +24,15 @@ use postroad_host::output::{
 
 use super::Context;
 
-/// Check from every node which servers clients can reach, and list them, worst first
+/// Show which servers clients can reach, as probed from every node, worst first
 #[derive(Debug, Args)]
 #[command(after_help = "Example: postroad health\n\n\
-                        Nodes probe each server with the protocol of its clients. A server is taken out of its \
-                        routes only when several independent nodes cannot reach it, and returns automatically when \
-                        it recovers. A node answers DNS queries for the routes if health.dns_listen and \
+                        Nodes probe each server with the protocol that its clients use. A server is removed from \
+                        its routes only when several independent nodes cannot reach it, and is added back \
+                        automatically when it recovers. A node serves the routes over DNS if health.dns_listen and \
                         health.dns_zone are set in its postroad.toml.\n\n\
-                        Begin with: postroad health server add web-1 --address web-1.example.com:443 --probe tls \
-                        --route web")]
+                        To get started, run: postroad health server add web-1 --address web-1.example.com:443 \
+                        --probe tls --route web")]
 pub struct Command {
     #[command(subcommand)]
     verb: Option<Verb>,
@@ -40,26 +40,26 @@ pub struct Command {
 
 #[derive(Debug, Subcommand)]
 enum Verb {
-    /// Show why a server is in its state: what each prober has found
+    /// Explain a server's state, with the results from each prober
     #[command(after_help = "Example: postroad health explain web-1")]
     Explain {
         /// The server
         name: Name,
     },
-    /// Show when servers were taken out of their routes or put back, and by which votes
+    /// Show when servers were removed from their routes or added back, and the votes that decided it
     #[command(after_help = "Example: postroad health events")]
     Events,
-    /// Add, change, list, show and remove servers
+    /// Manage health-checked servers
     Server(Box<server::Command>),
-    /// List routes and their servers, and keep a server list current for nginx, HAProxy and others
+    /// List routes and their servers, or keep a server list up to date for nginx, HAProxy and others
     Route(route::Command),
 }
 
 impl Command {
-    /// Runs the verb.
+    /// Runs the subcommand.
     ///
     /// # Errors
-    /// When the node does not answer or the cluster refuses.
+    /// Fails if the node is unreachable or the cluster rejects the request.
     pub fn run(&self, context: &Context) -> Result<Output, Failure> {
         match &self.verb {
             None => {
@@ -78,7 +78,7 @@ impl Command {
     }
 }
 
-/// Adds a badge to the first line of a text, if the verdicts in the node's answer are stale (MH-24).
+/// Adds a badge to the first line of `text` if the verdicts in the node's response are stale (MH-24).
 fn mark_if_stale(text: &str, answer: &Output) -> String {
     let Some(seconds) = answer.data["stale_seconds"].as_u64() else { return text.to_owned() };
     let (first, rest) = text.split_at(text.find('\n').unwrap_or(text.len()));
@@ -93,7 +93,7 @@ fn paint(state: ServerState, style: Style) -> String {
     }
 }
 
-/// All servers: a sentence, a table, and why some are not healthy.
+/// Renders a summary, a table of all servers, and the reasons why any are unhealthy.
 fn overview(page: &Mesh, style: Style) -> String {
     if page.servers.is_empty() {
         return "there is no server yet; add one: postroad health server add NAME --address HOST:PORT".to_owned();
@@ -131,7 +131,7 @@ fn overview(page: &Mesh, style: Style) -> String {
     lines.join("\n")
 }
 
-/// The names of the ingress with their addresses, to follow the servers. Nothing if no name has any.
+/// Renders the ingress host names and their addresses, shown below the servers. Empty if no name has an address.
 fn ingress_names(page: &Mesh, style: Style) -> String {
     let mut table = Table::new(["name of the ingress", "addresses", "left out", "command"]);
     for name in page.names.iter().filter(|name| !name.addresses.is_empty()) {
@@ -147,7 +147,7 @@ fn ingress_names(page: &Mesh, style: Style) -> String {
     if table.is_empty() { String::new() } else { format!("\n\n{}", table.render_whole(style)) }
 }
 
-/// How many servers are in which state, and whether there can be a verdict at all.
+/// Counts the servers in each state, and warns if there are too few probers to reach a verdict.
 fn summary(page: &Mesh, style: Style) -> String {
     let mut parts = vec![style.heading(plural(page.servers.len() as u64, "server"))];
     for state in
@@ -182,33 +182,33 @@ fn summary(page: &Mesh, style: Style) -> String {
     )
 }
 
-/// The opinions of the probers that have probed the server recently.
+/// Iterates over the opinions of the probers that probed the server recently.
 fn opinions(server: &ServerHealth) -> impl Iterator<Item = Opinion> {
     server.probers.values().filter_map(|sight| sight.opinion)
 }
 
-/// How many of the probers do not reach a server, as `2 of 11`.
+/// Formats how many probers cannot reach a server, such as `2 of 11`.
 fn missed(server: &ServerHealth) -> String {
     let all = opinions(server).count();
     let missed = opinions(server).filter(|opinion| *opinion == Opinion::Missed).count();
     if all == 0 { "-".to_owned() } else { format!("{missed} of {all}") }
 }
 
-/// Whether a third of the probers that reach a server find it slow. It is no verdict: clients are served.
+/// Returns whether at least a third of the probers that reach a server find it slow. The server stays in its routes.
 fn is_slow(server: &ServerHealth) -> bool {
     let reaching = server.probers.values().filter(|sight| sight.took_ms.is_some());
     let slow = reaching.clone().filter(|sight| sight.is_slow()).count();
     slow > 0 && slow * 3 >= reaching.count()
 }
 
-/// The median of what probers usually measure.
+/// Returns the median of the probers' usual response times.
 fn usual_ms(server: &ServerHealth) -> Option<u32> {
     let mut all: Vec<u32> = server.probers.values().filter_map(|sight| sight.usual_ms).collect();
     all.stable_sort();
     all.get(all.len() / 2).copied()
 }
 
-/// The last changes of verdicts, newest first, with their evidence (MH-25).
+/// Renders recent verdict changes with their evidence, newest first (MH-25).
 fn events(page: &Mesh, style: Style) -> String {
     if page.events.is_empty() {
         return "no server was taken out of its routes yet".to_owned();

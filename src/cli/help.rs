@@ -1,17 +1,17 @@
-//! The commands in `postroad --help`, in groups by task. Clap alone would print one list.
+//! Groups the commands in `postroad --help` by task, instead of clap's single list.
 
 use std::fmt::Write as _;
 
 use postroad_admin::console::prose::wrap;
 
-/// The groups with their commands, the everyday ones first.
+/// The groups and their commands, most frequently used first.
 const GROUPS: &[(&str, &[&str])] = &[
     ("Get started", &["setup", "status", "demo"]),
     ("Run applications", &["workload", "secret", "backups", "address", "certificate", "link", "deploy-key"]),
-    ("Keep the cluster in files", &["export", "plan", "apply"]),
-    ("Find out what is wrong", &["diagnose", "console", "alert", "audit"]),
+    ("Declarative configuration", &["export", "plan", "apply"]),
+    ("Troubleshoot", &["diagnose", "console", "alert", "audit"]),
     (
-        "Look after the cluster",
+        "Manage the cluster",
         &[
             "node",
             "context",
@@ -27,17 +27,17 @@ const GROUPS: &[(&str, &[&str])] = &[
         ],
     ),
     ("Check and balance other servers", &["health", "balancer", "media"]),
-    ("Set up a host by hand", &["init", "token", "join", "leave", "service", "config", "completions", "man"]),
-    ("Look inside", &["explain", "top", "actor", "tail", "trace", "connect"]),
+    ("Set up a host manually", &["init", "token", "join", "leave", "service", "config", "completions", "man"]),
+    ("Inspect internals", &["explain", "top", "actor", "tail", "trace", "connect"]),
 ];
 
-/// The five capabilities, as the README names them.
+/// A summary of the five capabilities that the README lists.
 const CAPABILITIES: &str = "\
-Relays carry private TCP links, and an open connection outlives its relay. Workloads move when a
-node dies, and a bad deploy rolls back. Nodes vote on which servers are reachable. Balancers route
-to the right database node and the right media relay.";
+Relays carry private TCP links, and open connections survive the loss of a relay. Workloads fail
+over when a node dies, and bad deploys roll back. Nodes vote on which servers are reachable.
+Balancers route clients to the right database node or media relay.";
 
-/// The program's command with that help.
+/// Installs the grouped help template on the root command.
 pub(super) fn grouped(root: clap::Command) -> clap::Command {
     let header = root.get_styles().get_header();
     let literal = root.get_styles().get_literal();

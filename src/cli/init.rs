@@ -1,4 +1,4 @@
-//! `postroad init`: creates a cluster with this node as its first.
+//! `postroad init`: creates a cluster with this host as its first node.
 
 pub(super) mod remote;
 
@@ -31,22 +31,23 @@ pub(super) const ROUNDS: NonZeroU32 = NonZeroU32::new(AUTHORITY_SEAL_ROUNDS).exp
 #[derive(Debug, Args)]
 #[command(after_help = "Example: postroad init harbour --name ams-1 --advertise ams-1.example.com:9443 --authority \
                         harbour.authority\n\n\
-                        The authority is the cluster's root certificate and key. You need it again to promote \
-                        control nodes and to restore a backup. Keep it in a safe place off this host.")]
+                        The authority is the cluster's root CA: its root certificate and key. You need it to \
+                        promote control nodes and to restore a backup. Store it in a safe place that is not on this \
+                        host.")]
 pub struct Command {
     /// The cluster's name
     #[arg(value_name = "CLUSTER")]
     cluster: Name,
-    /// This node's name [default: node.name in the configuration, else the host name]
+    /// This node's name [default: node.name in the configuration, otherwise the host name]
     #[arg(long, value_name = "NAME")]
     name: Option<Name>,
-    /// The address at which other nodes reach this one [default: relay.advertised in the configuration]
+    /// The address at which other nodes reach this node [default: relay.advertised in the configuration]
     #[arg(long, value_name = "HOST:PORT", value_parser = host_port)]
     advertise: Option<String>,
-    /// The file to write the encrypted authority to; it must not exist
+    /// The file to write the encrypted authority to, which must not exist yet
     #[arg(long, value_name = "FILE")]
     authority: PathBuf,
-    /// Read the passphrase from this file instead of asking for it
+    /// Read the passphrase from this file instead of prompting for it
     #[arg(long, value_name = "FILE")]
     passphrase_file: Option<PathBuf>,
 }
@@ -55,7 +56,7 @@ impl Command {
     /// Creates the cluster.
     ///
     /// # Errors
-    /// When the directory belongs to a node, the authority's file exists, or the passphrase is empty.
+    /// Fails if the data directory already belongs to a node, the authority file exists, or the passphrase is empty.
     pub fn run(&self, context: &Context) -> Result<Output, Failure> {
         let config = context.load_config()?.config;
         let name = name_or_host(self.name.as_ref(), &config)?;
@@ -70,7 +71,7 @@ impl Command {
         let created = match created {
             Ok(created) => created,
             Err(failure) => {
-                // We have just created it, and it is empty.
+                // Remove the empty file that was created above.
                 let _ = std::fs::remove_file(&self.authority);
                 return Err(failure);
             }
@@ -123,7 +124,7 @@ async fn found(config: &Config, cluster: &Name, name: &Name, advertised: &str) -
     created.map_err(|error| boot::setup_failure(&error))
 }
 
-/// Creates the file before the cluster, which would be useless if it could not be written.
+/// Creates the authority file. This happens before the cluster is created, because a cluster is useless without it.
 pub(super) fn create(path: &Path, flag: &str) -> Result<File, Failure> {
     OpenOptions::new().write(true).create_new(true).mode(0o600).open(path).map_err(|error| {
         let shown = path.display();

@@ -1,4 +1,4 @@
-//! `postroad join`: makes this host a node of a cluster, by a one-time token.
+//! `postroad join`: adds this host to a cluster with a one-time token.
 
 use std::{ffi::OsString, path::PathBuf};
 
@@ -21,20 +21,20 @@ use tokio::runtime::Handle;
 use super::{Context, Global, host_port, lost_host, name_or_host, service::advice::Advice};
 use crate::{boot, supervisor::Plan};
 
-/// Gives `--advertise` to the workers of `--run`.
+/// Passes `--advertise` to the worker processes of `--run`.
 const ADVERTISED_VARIABLE: &str = "POSTROAD_RELAY_ADVERTISED";
 
-/// Make this host a node of a cluster
+/// Join this host to a cluster as a node
 #[derive(Debug, Args)]
 #[command(after_help = "Example: postroad join --seed ams-1.example.com:9443 --fingerprint 5f0c2a --token prt1-abc \
                         --name web-1\n\n\
-                        These print the whole command: postroad token create, postroad relay add.\n\
-                        The variable POSTROAD_JOIN_TOKEN keeps the token off the process list.")]
+                        Both postroad token create and postroad relay add print a complete join command. To keep \
+                        the token out of the process list, pass it in POSTROAD_JOIN_TOKEN.")]
 pub struct Command {
-    /// The address of a control node; repeat the flag in case one is down
+    /// The address of a control node. Repeat the flag in case one of them is down
     #[arg(long = "seed", value_name = "HOST:PORT", required = true, value_parser = super::own_peer)]
     seeds: Vec<String>,
-    /// The fingerprint of the cluster's authority
+    /// The fingerprint of the authority (the cluster's root CA)
     #[arg(long, value_name = "HEX")]
     fingerprint: String,
     /// The one-time token
@@ -50,13 +50,14 @@ pub struct Command {
     /// Read the token from this file
     #[arg(long, value_name = "FILE")]
     token_file: Option<PathBuf>,
-    /// This node's name [default: node.name in the configuration, else the host name]
+    /// This node's name [default: node.name in the configuration, otherwise the host name]
     #[arg(long, value_name = "NAME")]
     name: Option<Name>,
-    /// The address at which other nodes reach this one; control nodes and relays need it [default: relay.advertised]
+    /// The address at which other nodes reach this node, required for control nodes and relays
+    /// [default: relay.advertised]
     #[arg(long, value_name = "HOST:PORT", value_parser = host_port)]
     advertise: Option<String>,
-    /// Take the place of an existing node, with this release; postroad node re-enroll prints the command
+    /// Replace an existing node, which requires this release. Get the full command from postroad node re-enroll
     #[arg(long, value_name = "RELEASE", conflicts_with_all = ["run", "advertise"])]
     re_enroll: Option<String>,
     /// After joining, run the node in the foreground
@@ -65,10 +66,10 @@ pub struct Command {
 }
 
 impl Command {
-    /// Joins, and runs the node if requested.
+    /// Joins the cluster, and runs the node if requested.
     ///
     /// # Errors
-    /// When the directory belongs to a node, no seed answers, or the cluster refuses.
+    /// Fails if the data directory already belongs to a node, no seed is reachable, or the cluster rejects the request.
     pub fn run(&self, context: &Context) -> Result<Output, Failure> {
         let plan = self.run.then(Plan::new).transpose()?;
         let config = context.load_config()?.config;
@@ -138,7 +139,7 @@ impl Command {
     }
 }
 
-/// The command line of `postroad node` with the same files.
+/// Returns the arguments for `postroad node` with the same configuration file and data directory.
 fn node_arguments(global: &Global) -> Vec<OsString> {
     let mut arguments = vec![OsString::from("node")];
     arguments.extend(global.json.then(|| "--json".into()));

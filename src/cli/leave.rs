@@ -1,4 +1,4 @@
-//! `postroad leave`: takes this node out of its cluster for good.
+//! `postroad leave`: permanently removes this node from its cluster.
 
 use clap::Args;
 use postroad_api::endpoint;
@@ -10,26 +10,26 @@ use tokio::runtime::Handle;
 use super::{Context, confirm};
 use crate::boot;
 
-/// Take this node out of its cluster
+/// Remove this node from its cluster
 #[derive(Debug, Args)]
 #[command(after_help = "Example: postroad leave --yes\n\n\
-                        The node must be running. First remove its links (see postroad link list) and move its \
-                        workloads: postroad node drain NAME. To return, the host must join again with an empty data \
-                        directory. The last node leaves with postroad uninstall.")]
+                        The node must be running. First remove its links (see postroad link list), and move its \
+                        workloads with postroad node drain NAME. To come back, the host must join again with an \
+                        empty data directory. For the last node of a cluster, use postroad uninstall.")]
 pub struct Command {
     /// Do not ask for confirmation
     #[arg(long)]
     yes: bool,
-    /// For a stopped node that was already removed: only mark its data directory as no longer in use
+    /// Only mark the data directory as unused, for a stopped node that was already removed
     #[arg(long)]
     forget: bool,
 }
 
 impl Command {
-    /// Leaves.
+    /// Leaves the cluster.
     ///
     /// # Errors
-    /// When the cluster refuses, or no control node answers.
+    /// Fails if the cluster rejects the request or no control node is reachable.
     pub fn run(&self, context: &Context) -> Result<Output, Failure> {
         if self.forget {
             return forget(context);

@@ -1,5 +1,5 @@
-//! `postroad link add|list|show|set|retarget|remove|test`: private connections from a local address on some nodes to a
-//! target behind another.
+//! `postroad link`: manages links, which forward private connections from a local address on some nodes to a target
+//! behind another node.
 
 mod test;
 
@@ -29,7 +29,7 @@ use super::{
     read,
 };
 
-/// Forward TCP connections between nodes: add, list, show, change, test and remove links
+/// Manage links, which forward TCP connections between nodes
 #[derive(Debug, Args)]
 #[command(after_help = "Example: postroad link list")]
 pub struct Command {
@@ -40,10 +40,10 @@ pub struct Command {
 #[derive(Debug, Subcommand)]
 #[allow(clippy::doc_markdown, reason = "people read these as help, where backticks are noise")]
 enum Verb {
-    /// Add a link: connections to an address on one node are forwarded to a target behind another
+    /// Add a link that forwards connections from an address on one node to a target behind another
     #[command(after_help = "Example: postroad link add db --from web-1=127.0.0.1:5432 --to db-1=127.0.0.1:5432\n\n\
-                            Programs on web-1 then connect to 127.0.0.1:5432 and reach port 5432 on db-1. The node \
-                            that listens is called a consumer, and each forwarded connection is called a flow.")]
+                            Programs on web-1 can then connect to 127.0.0.1:5432 to reach port 5432 on db-1. The \
+                            listening node is called a consumer, and each forwarded connection is called a flow.")]
     Add {
         /// The link's name
         name: Name,
@@ -53,7 +53,7 @@ enum Verb {
     /// List the links
     #[command(after_help = "Example: postroad link list")]
     List,
-    /// Show one link
+    /// Show a link
     #[command(after_help = "Example: postroad link show db")]
     Show {
         /// The link's name
@@ -61,8 +61,8 @@ enum Verb {
     },
     /// Change a link's target address, keeping its target node
     #[command(after_help = "Example: postroad link retarget db --to 127.0.0.1:5433\n\n\
-                            Connections to the old target are closed. New connections wait until the change has \
-                            taken effect.")]
+                            Connections to the old target are closed. New connections wait until the change takes \
+                            effect.")]
     Retarget {
         /// The link's name
         name: String,
@@ -70,12 +70,12 @@ enum Verb {
         #[arg(long, value_name = "HOST:PORT", value_parser = super::host_port)]
         to: String,
     },
-    /// Add or remove listening nodes, move the target to another node, change the spread, or reserve the link
+    /// Change a link's listening nodes, target, spread or reservation
     #[command(after_help = "Example: postroad link set db --from web-2=localhost:5432 --no-from web-1\n\n\
-                            Removing a listening node closes its connections. Changing the target closes all \
-                            connections. Other changes close none.\n\n\
-                            Links between the same two nodes share circuits, so the largest of their spreads applies \
-                            to all of them.")]
+                            Removing a listening node closes that node's connections, and changing the target \
+                            closes all connections. Other changes keep connections open.\n\n\
+                            Links between the same two nodes share circuits, so the largest spread among them \
+                            applies to all of them.")]
     #[command(group(any_change()))]
     Set {
         /// The link's name
@@ -83,21 +83,21 @@ enum Verb {
         #[command(flatten)]
         flags: Parsed<Set>,
     },
-    /// Measure a link up to its target node: latency, throughput and, optionally, the stall when a relay dies
+    /// Measure latency and throughput to a link's target node, and optionally the stall when a relay fails
     #[command(after_help = "Example: postroad link test db --kill-relay")]
     Test(test::Trial),
-    /// Remove a link, and close its open connections
+    /// Remove a link and close its open connections
     #[command(after_help = "Example: postroad link remove db")]
     Remove {
         /// The link's name
         name: String,
-        /// Has no effect: this command never asks, and prints how to add the link again
+        /// Has no effect. This command never asks for confirmation, and prints how to add the link again
         #[arg(long)]
         yes: bool,
     },
 }
 
-/// The flags of `link add`, which come from the table of options.
+/// The flags of `link add`, generated from the option table.
 #[derive(Debug)]
 struct Add;
 
@@ -107,7 +107,7 @@ impl arguments::Table for Add {
     }
 }
 
-/// The flags of `link set`, which come from the same table.
+/// The flags of `link set`, generated from the same table.
 #[derive(Debug)]
 struct Set;
 
@@ -117,17 +117,17 @@ impl arguments::Table for Set {
     }
 }
 
-/// `set` needs at least one of its flags.
+/// Requires at least one of the flags of `set`.
 fn any_change() -> ArgGroup {
     let flags = verbs::for_set(FIELDS).into_iter().map(|flag| flag.get_id().clone());
     ArgGroup::new("what").required(true).multiple(true).args(flags)
 }
 
 impl Command {
-    /// Runs the verb.
+    /// Runs the subcommand.
     ///
     /// # Errors
-    /// When the node does not answer or the cluster refuses.
+    /// Fails if the node is unreachable or the cluster rejects the request.
     pub fn run(&self, context: &Context) -> Result<Output, Failure> {
         match &self.verb {
             Verb::Add { name, flags } => add(context, name, flags),
@@ -163,8 +163,7 @@ fn set(context: &Context, name: &str, given: &Given) -> Result<Output, Failure> 
     let output = context.change(Wanted::Link(name, &options))?;
 
     let LinkSetResult { link, before: spread_before, previous } = read(&output)?;
-    // A node of release 0.1.0 can change only the spread, so it answers with the earlier spread and not the earlier
-    // link.
+    // A 0.1.0 node can only change the spread, so it returns the previous spread instead of the previous link.
     let before = previous.unwrap_or_else(|| Link { spread: spread_before, ..link.clone() });
     let mut effects = String::new();
     let mut undo = String::new();
@@ -215,7 +214,7 @@ fn show(context: &Context, name: &str) -> Result<Output, Failure> {
     };
     let heading = context.style.heading(&link.name);
     let mut lines = vec![format!("{heading} ({}, generation {})", link.id, link.generation)];
-    // A line without a label is a whole sentence, and is printed below the labelled lines.
+    // Unlabeled lines are full sentences, and are printed below the labeled lines.
     let mut sentences = Vec::new();
     for (label, text) in options::lines(FIELDS, &LinkOptions::from(&link)) {
         if label.is_empty() {

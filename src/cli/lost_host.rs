@@ -1,4 +1,4 @@
-//! The commands for a host that was reinstalled, lost or stolen: `node re-enroll`, `join --re-enroll` and
+//! Commands for a host that was reinstalled, lost or stolen: `node re-enroll`, `join --re-enroll` and
 //! `node remove --force`.
 
 use std::{fmt::Write as _, time::Duration};
@@ -34,11 +34,11 @@ use crate::boot;
 pub(super) struct Arguments {
     /// The node's name
     name: String,
-    /// Accept the command only from this address or host name, or from any [default: a relay's advertised host; any
-    /// for a plain node]
+    /// Accept the printed command only from this address or host name, or use the value any [default: the advertised
+    /// host for a relay, any for a plain node]
     #[arg(long, value_name = "HOST")]
     from: Option<String>,
-    /// Do it although the node works, to replace its key
+    /// Re-enroll a working node, to replace its key
     #[arg(long)]
     force: bool,
 }
@@ -51,7 +51,7 @@ struct Terms {
 }
 
 impl Arguments {
-    /// Creates the command for the node's host.
+    /// Creates a token and prints the command to run on the node's host.
     pub(super) fn run(&self, context: &Context) -> Result<Output, Failure> {
         let wanted = ReEnrollToken { force: self.force, from: self.from.clone() };
         let (token, mut output) = context.call(endpoint::REENROLL_TOKEN.with(segment(&self.name)?, &wanted))?;
@@ -63,7 +63,7 @@ impl Arguments {
              To undo: postroad token revoke {}",
             token.command,
             from.as_deref().unwrap_or("any host"),
-            // A minute is added, because days are rounded down and a new token would otherwise seem to last a day less.
+            // Add a minute, because days are rounded down and a new token would appear to expire a day early.
             format::relative_time(token.expires.after(Duration::from_mins(1)), now()),
             token.id
         );
@@ -71,7 +71,7 @@ impl Arguments {
     }
 }
 
-/// `join --re-enroll RELEASE`. A node that runs does it itself, and goes on running.
+/// Implements `join --re-enroll RELEASE`. A running node re-enrolls itself and keeps running.
 pub(super) fn join(
     context: &Context,
     config: &Config,
@@ -115,7 +115,7 @@ pub(super) fn join(
     }
 }
 
-/// What is left to do on a host that has joined, for the first time or again.
+/// Returns the next steps for a host that has just joined or re-enrolled.
 pub(super) fn next_steps(advice: &Advice, joined: &NodeIdentity) -> String {
     let start = advice.start_steps();
     if !joined.roles.contains(&Role::Control) {
@@ -129,10 +129,10 @@ pub(super) fn next_steps(advice: &Advice, joined: &NodeIdentity) -> String {
     )
 }
 
-/// `node remove NAME --force`.
+/// Implements `node remove NAME --force`.
 pub(super) fn remove(context: &Context, name: &str, yes: bool) -> Result<Output, Failure> {
     let name = segment(name)?;
-    // The request avoids the node's own host. If that was stolen, it could falsely answer that the removal is done.
+    // Avoid the node's own host. If it was stolen, it could falsely report that the removal succeeded.
     let others = context.avoiding(name)?;
     if !yes {
         let (planned, _) = others.call(endpoint::FORCED_REMOVAL_SHOW.request(name))?;

@@ -1,4 +1,4 @@
-//! `postroad man`.
+//! `postroad man`: generates the manual pages.
 
 use std::{
     fs, io,
@@ -13,7 +13,7 @@ use serde_json::json;
 use super::{Cli, Context};
 use crate::boot::RELEASE;
 
-/// What the main page has beyond `--help`.
+/// The section that the main page has in addition to the `--help` text.
 const FILES: &str = r".SH FILES
 .TP
 .I /etc/postroad/postroad.toml
@@ -31,16 +31,16 @@ The first page of the manual. The tarball installs it below \fI/usr/local\fR.
 #[derive(Debug, Args)]
 #[command(after_help = "Example: postroad man | man -l -")]
 pub struct Command {
-    /// Write one page for each command into this directory instead
+    /// Write one page per command to this directory instead
     #[arg(long, value_name = "DIR")]
     directory: Option<PathBuf>,
 }
 
 impl Command {
-    /// The page as roff text, or the pages written.
+    /// Returns the main page as roff, or writes all pages to a directory.
     ///
     /// # Errors
-    /// When the directory cannot be written to.
+    /// Fails if the directory is not writable.
     pub fn run(&self, _: &Context) -> Result<Output, Failure> {
         let mut root = Cli::command();
         root.build();
@@ -58,17 +58,17 @@ impl Command {
     }
 }
 
-/// Such as `postroad-link-add`.
+/// Returns the page title, such as `postroad-link-add`.
 fn title(command: &clap::Command) -> &str {
     command.get_display_name().unwrap_or_else(|| command.get_name())
 }
 
 fn page(command: &clap::Command) -> io::Result<String> {
-    // Without quotes an empty date would vanish, and the release would take its place.
+    // Quote the empty date. Otherwise roff drops the argument and uses the release as the date.
     let man = Man::new(command.clone()).date("\"\"").source(format!("postroad {RELEASE}")).manual("Postroad Manual");
     let mut page = Vec::new();
     man.render(&mut page)?;
-    // Commands are copied from the page, so it neither hyphenates nor stretches lines.
+    // Disable hyphenation and justification, so that commands can be copied from the page.
     let page = String::from_utf8_lossy(&page).replacen("\n.SH NAME\n", "\n.nh\n.ad l\n.SH NAME\n", 1);
     let page = page.replacen("\n.SH EXTRA\n", "\n.SH NOTES\n", 1);
     Ok(page + if title(command) == "postroad" { FILES } else { ".SH SEE ALSO\n.BR postroad (1)\n" })

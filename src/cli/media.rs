@@ -1,4 +1,4 @@
-//! `postroad media publish|status|history|show|diff|restore`: the media table of a cluster, and its versions.
+//! `postroad media publish|status|history|show|diff|restore`: manages the versions of a cluster's media table.
 
 mod diff;
 mod publish;
@@ -21,13 +21,13 @@ use serde_json::json;
 
 use super::Context;
 
-/// Publish the media balancers' table, and see which version each balancer uses
+/// Publish the media balancers' table and show which version each balancer uses
 #[derive(Debug, Args)]
 #[command(alias = "agent")]
 #[command(after_help = "Example: postroad media status\n\n\
-                        The media table lists the media relays and the nodes that balance between them. The leading \
-                        control node makes a new version for each table that you publish, and for each change in a \
-                        media relay's health or load. Version numbers increase, with gaps.")]
+                        The media table lists the media relays and the nodes that balance between them. The leader \
+                        creates a new version whenever you publish a table, and whenever a media relay's health or \
+                        load changes. Version numbers increase, but are not consecutive.")]
 pub struct Command {
     #[command(subcommand)]
     verb: Verb,
@@ -35,53 +35,53 @@ pub struct Command {
 
 #[derive(Debug, Subcommand)]
 enum Verb {
-    /// Publish a table to all the balancers that it names
+    /// Publish a table to all balancers that it lists
     #[command(after_help = "Example: postroad media publish media.toml --reason \"a third relay\"\n\n\
-                            For a template: postroad balancer example --media")]
+                            For a template, run: postroad balancer example --media")]
     Publish {
-        /// The file with the media table
+        /// The media table file
         file: PathBuf,
-        /// The reason, for the history and the audit log [default: the file's name]
+        /// A reason to record in the history and the audit log [default: the file name]
         #[arg(long, value_name = "TEXT")]
         reason: Option<String>,
-        /// Only show what would change, and which namespaces in use would move
+        /// Only show what would change and which active namespaces would move
         #[arg(long)]
         dry_run: bool,
     },
-    /// Show the media relays, each balancer's version and its age, and where each namespace is and why
+    /// Show the media relays, each balancer's version and its age, and where each namespace is placed and why
     #[command(after_help = "Example: postroad media status")]
     Status,
-    /// List recent versions: when and why each was published, which balancers use it, and which adopted it last
+    /// List recent versions: when and why each was published, which balancers use it, and which was last to adopt it
     #[command(after_help = "Example: postroad media history")]
     History,
-    /// Print a table as a file, to edit and publish it
+    /// Print a table in the file format, so that you can edit and publish it
     #[command(after_help = "Example: postroad media show > media.toml")]
     Show {
-        /// The version to print [default: the current one]
+        /// The version to print [default: the current version]
         #[arg(value_parser = version)]
         version: Option<Version>,
     },
-    /// Show what differs between two versions, in the table and in the media relays' health and load
+    /// Compare two versions of the table, including the media relays' health and load
     #[command(after_help = "Example: postroad media diff v12 v40")]
     Diff {
         /// The version to compare from
         #[arg(value_parser = version)]
         from: Version,
-        /// The version to compare to [default: the current one]
+        /// The version to compare to [default: the current version]
         #[arg(value_parser = version)]
         to: Option<Version>,
     },
-    /// Publish the table of an earlier version again, as a new version
+    /// Republish an earlier table as a new version
     #[command(after_help = "Example: postroad media restore v12 --reason \"the pin was wrong\"\n\n\
-                            The media relays' health is not restored: one that is down stays down.")]
+                            Health is not restored, so a media relay that is down stays down.")]
     Restore {
         /// The version to restore
         #[arg(value_parser = version)]
         version: Version,
-        /// The reason, for the history and the audit log
+        /// A reason to record in the history and the audit log
         #[arg(long, value_name = "TEXT")]
         reason: String,
-        /// Only show what would change, and which namespaces in use would move
+        /// Only show what would change and which active namespaces would move
         #[arg(long)]
         dry_run: bool,
     },
@@ -96,10 +96,10 @@ fn version(text: &str) -> Result<Version, &'static str> {
 }
 
 impl Command {
-    /// Runs the verb.
+    /// Runs the subcommand.
     ///
     /// # Errors
-    /// When the node does not answer, the table is wrong, or there is no such version.
+    /// Fails if the node is unreachable, the table is invalid, or the version does not exist.
     pub fn run(&self, context: &Context) -> Result<Output, Failure> {
         match &self.verb {
             Verb::Publish { file, reason, dry_run } => {

@@ -1,4 +1,4 @@
-//! Makes clap's arguments from a table of options, and collects the values that a command gives them.
+//! Builds clap arguments from an option table, and collects their parsed values.
 
 pub(super) mod file;
 pub(super) mod verbs;
@@ -11,13 +11,13 @@ use clap::{
 };
 use postroad_client::options::{Field, Given, Kind, Rule};
 
-/// The options that a verb takes.
+/// The options of a subcommand.
 pub(super) trait Table {
-    /// In the order of the help.
+    /// Returns the arguments in the order that the help lists them.
     fn arguments() -> Vec<Arg>;
 }
 
-/// The values of a table's arguments, for `#[command(flatten)]`.
+/// The parsed values of a table's arguments, for use with `#[command(flatten)]`.
 #[derive(Debug)]
 pub(super) struct Parsed<T>(Given, PhantomData<T>);
 
@@ -49,7 +49,7 @@ impl<T: Table> FromArgMatches for Parsed<T> {
     }
 }
 
-/// The argument of an option. Its id is the flag's name.
+/// Builds the argument for an option. Its id is the flag name.
 pub(super) fn argument<R: Default + 'static>(field: &Field<R>) -> Arg {
     let field = *field;
     let check = move |value: &str| field.validate(value);
@@ -57,7 +57,7 @@ pub(super) fn argument<R: Default + 'static>(field: &Field<R>) -> Arg {
     argument.help(field.help).aliases(field.aliases)
 }
 
-/// The argument that takes an option's values away, if it has one.
+/// Builds the argument that removes an option's values, if the option has one.
 pub(super) fn removal<R>(field: &Field<R>) -> Option<Arg> {
     let removal = field.removal?;
     let (kind, rules) = match removal.value_name {
@@ -67,7 +67,7 @@ pub(super) fn removal<R>(field: &Field<R>) -> Option<Arg> {
     Some(flag(removal.flag, removal.value_name, kind, rules, Arc::new(removal.check)).help(removal.help))
 }
 
-/// A trait object, so that all tables share one instance of clap's parser.
+/// A value check. It is a trait object so that clap's parser is monomorphized only once for all tables.
 type Check = Arc<dyn Fn(&str) -> Result<(), String> + Send + Sync>;
 
 fn flag(name: &'static str, value_name: &'static str, kind: Kind, rules: &[Rule], check: Check) -> Arg {
@@ -95,7 +95,7 @@ fn flag(name: &'static str, value_name: &'static str, kind: Kind, rules: &[Rule]
     argument
 }
 
-/// Accepts one of the words or an alias of it, and yields the word as the table spells it.
+/// Builds a parser that accepts one of `words` or an alias, and returns the canonical spelling.
 fn choice(words: &'static [&'static str], rules: &[Rule]) -> ValueParser {
     let mut values = Vec::new();
     for word in words {

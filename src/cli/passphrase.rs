@@ -1,4 +1,4 @@
-//! A passphrase: from a file, or typed at the terminal without showing it.
+//! Reads a passphrase from a file, or from the terminal with echo disabled.
 
 use std::{
     io::{self, BufRead, IsTerminal, Read, Write},
@@ -10,20 +10,20 @@ use postroad_host::{input, output::errors::Failure};
 use postroad_trust::{Authority, TrustError};
 use rustix::termios::{LocalModes, OptionalActions, tcgetattr, tcsetattr};
 
-/// The longest passphrase that is read; a longer file is another one given by mistake.
+/// The maximum length of a passphrase. A longer file was probably passed by mistake.
 const BYTES_MAX: usize = 1_024;
 
 const PROMPT: &str = "Passphrase of the authority: ";
 
-/// Reads a new passphrase. A terminal asks twice, since a typo might be noticed only years later.
+/// Reads a new passphrase. On a terminal it prompts twice, because a typo might go unnoticed for years.
 ///
 /// # Errors
-/// When it is empty, differs the second time, or there is neither file nor terminal.
+/// Fails if the passphrase is empty, the two entries differ, or there is no file and no terminal.
 pub(super) fn choose(file: Option<&Path>) -> Result<String, Failure> {
     choose_for(PROMPT, file)
 }
 
-/// The same with another prompt.
+/// Like [`choose`], with a custom prompt.
 pub(super) fn choose_for(prompt: &str, file: Option<&Path>) -> Result<String, Failure> {
     let passphrase = read_for(prompt, file)?;
     if passphrase.is_empty() {
@@ -35,7 +35,7 @@ pub(super) fn choose_for(prompt: &str, file: Option<&Path>) -> Result<String, Fa
     Ok(passphrase)
 }
 
-/// Reads and opens an authority's file.
+/// Reads and decrypts an authority file.
 pub(super) fn open_authority_file(path: &Path, passphrase_file: Option<&Path>) -> Result<Authority, Failure> {
     let sealed = input::read_bytes(path, AUTHORITY_FILE_BYTES_MAX as u64).map_err(|error| {
         Failure::failed("AUTHORITY_UNREADABLE", format!("could not read the authority {}: {error}", path.display()))
@@ -43,17 +43,17 @@ pub(super) fn open_authority_file(path: &Path, passphrase_file: Option<&Path>) -
     open_authority(&sealed, passphrase_file)
 }
 
-/// Opens the content of an authority's file with the passphrase from `file`, or else from the terminal.
+/// Decrypts an authority with the passphrase from `file`, or from the terminal.
 ///
 /// # Errors
-/// When the passphrase cannot be read or is wrong, or the content is no authority.
+/// Fails if the passphrase is unreadable or wrong, or if the content is not an authority.
 fn open_authority(sealed: &[u8], file: Option<&Path>) -> Result<Authority, Failure> {
-    // It may have come back from its safe place through an editor.
+    // The file may have been re-encoded by an editor on its way back from storage.
     let text = input::decode(sealed);
     let sealed = text.as_ref().map_or(sealed, String::as_bytes);
     let passphrase = read_for(PROMPT, file)?;
     let opened = match Authority::unseal(sealed, &passphrase) {
-        // Earlier releases took the byte order mark of a file for the passphrase's first letter.
+        // Earlier releases treated a file's byte order mark as part of the passphrase.
         Err(TrustError::AuthorityPassphrase) => Authority::unseal(sealed, &format!("\u{feff}{passphrase}")),
         opened => opened,
     };
@@ -68,7 +68,7 @@ fn empty() -> Failure {
         .hint("The passphrase protects the whole cluster; use several random words")
 }
 
-/// Reads an existing passphrase from `file`, or else from the terminal.
+/// Reads an existing passphrase from `file`, or from the terminal.
 pub(super) fn read_for(prompt: &str, file: Option<&Path>) -> Result<String, Failure> {
     let Some(path) = file else { return ask(prompt) };
     let unreadable = |what: String| {
@@ -80,7 +80,7 @@ pub(super) fn read_for(prompt: &str, file: Option<&Path>) -> Result<String, Fail
     }
 }
 
-/// Whether there is a user to ask, at a terminal or in the console.
+/// Returns whether a user can be prompted, either on a terminal or in the console.
 pub(super) fn is_interactive() -> bool {
     super::from_console::is_run_by_console() || (io::stdin().is_terminal() && io::stderr().is_terminal())
 }
@@ -100,9 +100,9 @@ fn ask(prompt: &str) -> Result<String, Failure> {
     tcsetattr(&terminal, OptionalActions::Flush, &hidden).map_err(|error| failed(error.into()))?;
     let mut line = String::new();
     let read = terminal.lock().take(BYTES_MAX as u64).read_line(&mut line);
-    // The terminal is restored first, whatever was read.
+    // Restore the terminal before checking for a read error.
     let restored = tcsetattr(&terminal, OptionalActions::Flush, &before);
-    // The key that ended the line was not shown either.
+    // The user's newline was not echoed either.
     let _ = writeln!(io::stderr());
     read.map_err(failed)?;
     restored.map_err(|error| failed(error.into()))?;

@@ -1,5 +1,5 @@
-//! What each command concerns, and so where it runs when requests go over ssh. A command about one host never acts on
-//! the operator's machine, nor on whichever host has answered.
+//! Defines each command's scope, which decides where it runs when requests go over SSH. A command for one host never
+//! acts on the operator's machine, or on whichever host happens to respond.
 
 mod hints;
 pub(super) mod on_host;
@@ -16,22 +16,22 @@ use super::{
     context::route::{self, Hosts, THIS_HOST, Wish},
 };
 
-/// What a command concerns.
+/// The scope of a command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Reach {
-    /// The machine on which it is typed.
+    /// The local machine.
     Here,
-    /// The whole cluster. Any host answers.
+    /// The whole cluster. Any host can serve the request.
     Cluster,
     /// One node, through its API.
     Node,
-    /// One host's files. The command is run there, and a path means a file there.
+    /// One host's files. The command is forwarded to that host, and paths refer to files there.
     Host,
-    /// One host, with files or a terminal that cannot be carried there.
+    /// One host, with files or a terminal that cannot be forwarded.
     HostOnly,
 }
 
-/// Every command: a noun, and its verbs. `-` is the noun without a verb.
+/// The scope of every command, as `(scope, noun, verbs)`. `-` stands for the noun without a verb.
 pub const COMMANDS: &[(Reach, &str, &str)] = &[
     (Cluster, "address", "list"),
     (Cluster, "alert", "list"),
@@ -96,7 +96,7 @@ pub const COMMANDS: &[(Reach, &str, &str)] = &[
     (Here, "workload", "example"),
 ];
 
-/// Commands that concern something else once they have an argument, by the argument's id.
+/// Commands whose scope changes if an argument is present, as `(command, argument id, scope)`.
 pub const WITH_ARGUMENT: &[(&str, &str, Reach)] = &[
     ("actor", "on", Cluster),
     ("config check", "file", Here),
@@ -109,7 +109,7 @@ pub const WITH_ARGUMENT: &[(&str, &str, Reach)] = &[
     ("top", "on", Cluster),
 ];
 
-/// What the command with these words concerns, unless it has one of [`WITH_ARGUMENT`].
+/// Returns a command's scope, ignoring the overrides in [`WITH_ARGUMENT`].
 pub fn of(command: &str) -> Option<Reach> {
     let has = |noun: &str, verbs: &str| {
         let verb = if command == noun {
@@ -122,7 +122,7 @@ pub fn of(command: &str) -> Option<Reach> {
     COMMANDS.iter().find(|(_, noun, verbs)| has(noun, verbs)).map(|(reach, ..)| *reach)
 }
 
-/// Runs a command line where it belongs. `here` runs it in this process.
+/// Runs a command on the right host. `here` runs it in this process.
 pub(super) fn run(
     context: &Context,
     matches: &ArgMatches,
@@ -138,7 +138,7 @@ pub(super) fn run(
     let command = words.join(" ");
     let is_typed = |id: &str| leaf.value_source(id) == Some(ValueSource::CommandLine);
     let special = WITH_ARGUMENT.iter().find(|(name, id, _)| *name == command && is_typed(id));
-    // A test demands an entry in `COMMANDS` for every command. One without an entry would be treated as `HostOnly`.
+    // A test checks that `COMMANDS` lists every command. An unlisted one would be treated as `HostOnly`.
     let reach = special.map(|(.., reach)| *reach).or_else(|| of(&command)).unwrap_or(HostOnly);
     let is_door = command == "connect";
     let context = context.wishing(Wish {
@@ -170,13 +170,13 @@ pub(super) fn run(
         }
         (Here | Cluster, _) => here(&context),
     };
-    // Flags are added only to the text about a change. What was merely read, or printed by a command in a replica, is
-    // the user's own text and must stay as it is.
+    // Add flags only to messages about a change. Text that was read from the cluster, or printed by a command in a
+    // replica, belongs to the user and must not be modified.
     let is_ours = context.changed().is_some() && !matches!(command.as_str(), "workload exec" | "workload run");
     match result {
         Ok(output) => {
             let mut human = if is_ours { flags.add_to(&output.human) } else { output.human };
-            // These two commands speak of "this node" and "this host", so the host that has answered is named.
+            // These two commands refer to "this node" and "this host", so show which host responded.
             if let ("status" | "diagnose", Some(target)) = (command.as_str(), hosts.client.target()) {
                 human.extend(["\n", &context.style.dim(format_args!("As seen from {target}"))]);
             }
@@ -189,7 +189,7 @@ pub(super) fn run(
 
 fn not_named(command: &str, hosts: &Hosts, flags: &hints::Flags, line: &[OsString]) -> Failure {
     let words: Vec<String> = on_host::own_words(line).iter().map(quoted).collect();
-    // The token of a join is not repeated.
+    // Do not echo a join token.
     let rest = if command == "join" { "join ...".to_owned() } else { words.join(" ") };
     Failure::new(Kind::Usage, "HOST_NOT_NAMED", format!("postroad {command} concerns one host, and none is named"))
         .hint(format!("Name one of {}: postroad{} --node NODE {rest}", some(hosts.names()), flags.context()))

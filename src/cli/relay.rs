@@ -1,4 +1,4 @@
-//! `postroad relay`: the relays, from their invitation to their removal.
+//! `postroad relay`: manages relays, from invitation to removal.
 
 mod drain;
 mod headroom;
@@ -22,7 +22,7 @@ use postroad_host::output::{
 
 use super::{Context, describe_domain, host_port, milliseconds, segment, token};
 
-/// Invite, list, drain, test and remove the relays, which carry the links' traffic
+/// Manage the relays, which carry link traffic
 #[derive(Debug, Args)]
 #[command(after_help = "Example: postroad relay list")]
 pub struct Command {
@@ -32,34 +32,35 @@ pub struct Command {
 
 #[derive(Debug, Subcommand)]
 enum Verb {
-    /// Invite a relay: print the command to run on its host
+    /// Invite a relay and print the command to run on its host
     #[command(after_help = "Example: postroad relay add fra-1 --advertise fra-1.example.com:9443\n\n\
                             The printed command joins the host to the cluster and then runs its node in the \
-                            foreground. The relay is used once other nodes have reached its address.")]
+                            foreground. The cluster starts using the relay once other nodes have reached its \
+                            address.")]
     Add {
         /// The relay's name
         name: Name,
-        /// The address at which nodes reach the relay; open this port for UDP and TCP
+        /// The address at which nodes reach the relay. Open this port for UDP and TCP
         #[arg(long, value_name = "HOST:PORT", value_parser = host_port)]
         advertise: String,
-        /// How long the invitation is valid, such as 90s, 30min, 1h or 2d; at most 7d
+        /// How long the invitation is valid, such as 90s, 30min, 1h or 2d (at most 7d)
         #[arg(long, value_name = "TIME", default_value = "1h", value_parser = token::lifetime)]
         valid_for: Duration,
     },
     /// List the relays
     #[command(after_help = "Example: postroad relay list")]
     List,
-    /// Show one relay: its state and why, which nodes reach it, and which failure domains it shares
+    /// Show a relay's state, the nodes that reach it, and the failure domains that it shares
     #[command(after_help = "Example: postroad relay show fra-1")]
     Show {
         /// The relay's name
         name: String,
     },
-    /// Take a relay out of service: new connections go elsewhere, open ones move without a gap
+    /// Take a relay out of service, moving its connections to other relays without downtime
     #[command(after_help = "Example: postroad relay drain fra-1\n\n\
-                            The command shows what is left until the relay is empty; interrupting the command does \
-                            not stop the drain. Flows that cannot move are disconnected after 10 min. A relay that \
-                            is not connected drains as soon as it reconnects.")]
+                            The command shows progress until the relay is empty. Interrupting the command does not \
+                            stop the drain. Flows that cannot be moved are disconnected after 10 min. A \
+                            disconnected relay starts draining as soon as it reconnects.")]
     Drain(drain::Drain),
     /// Return a drained or draining relay to service
     #[command(after_help = "Example: postroad relay resume fra-1")]
@@ -67,26 +68,28 @@ enum Verb {
         /// The relay's name
         name: String,
     },
-    /// Even out the relays' load by moving open connections, without a gap
+    /// Balance the load across relays by moving open connections without downtime
     #[command(after_help = "Example: postroad relay rebalance --dry-run\n\n\
-                            Automatic rebalancing follows distances and failures, but not load, so many flows can \
-                            end up on one relay. This command moves circuits (connections between two nodes) from the \
-                            busiest relay to relays that both ends reach, as long as that lowers the higher load. It \
-                            also retries automatic moves that have failed.")]
+                            Automatic rebalancing considers latency and failures but not load, so many flows can \
+                            end up on one relay. This command moves circuits (connections between two nodes) from \
+                            the busiest relay to other relays that both ends can reach, as long as that reduces the \
+                            peak load. It also retries automatic moves that failed.")]
     Rebalance {
         /// Only show what would be moved, and why
         #[arg(long)]
         dry_run: bool,
     },
-    /// Test whether the other relays could carry the load of any one relay
+    /// Test whether the remaining relays could carry the load if any one relay failed
     #[command(after_help = "Example: postroad relay test --from web-1 --from db-1 --load\n\n\
-                            The test uses the nodes' pings and the relays' present load. It sends traffic of its own \
-                            only with --load. The exit status is 1 if the loss of some relay could not be carried.")]
+                            The test uses the nodes' pings and the relays' current load. It only generates traffic \
+                            with --load. The exit status is 1 if there is a relay whose loss the others could not \
+                            absorb.")]
     Test(headroom::Test),
-    /// Remove a drained relay from the cluster for good
+    /// Permanently remove a drained relay from the cluster
     #[command(after_help = "Example: postroad relay remove fra-1 --yes\n\n\
-                            The command is refused if a link would be left without a relay. A relay that is offline \
-                            can be removed once its last policy has ended, which postroad relay show tells.")]
+                            The command fails if a link would be left without a relay. An offline relay can be \
+                            removed after its last policy lease expires. To see when that is, use postroad relay \
+                            show.")]
     Remove {
         /// The relay's name
         name: String,
@@ -94,18 +97,18 @@ enum Verb {
         #[arg(long)]
         yes: bool,
     },
-    /// Have a relay renew its certificate now
+    /// Renew a relay's certificate now
     #[command(after_help = "Example: postroad relay renew-certificate fra-1\n\n\
-                            Certificates renew themselves, so this is needed only after a renewal has failed. The \
-                            relay must be connected, unless you run the command on its own host.")]
+                            Certificates are renewed automatically, so you only need this after a failed renewal. \
+                            The relay must be connected, unless you run the command on its own host.")]
     RenewCertificate {
         /// The relay's name
         name: String,
     },
     /// Disconnect the flows that a drain could not move
     #[command(after_help = "Example: postroad relay force-disconnect fra-1 --yes\n\n\
-                            A flow that has no other relay waits for one, and is reset after the time in the \
-                            cluster's setting flow_wait_seconds.")]
+                            A flow that has no other relay waits for one. It is reset after the timeout in the \
+                            cluster setting flow_wait_seconds.")]
     ForceDisconnect {
         /// The relay's name
         name: String,
@@ -113,21 +116,21 @@ enum Verb {
         #[arg(long)]
         yes: bool,
     },
-    /// Give a relay a new key, after its host was reinstalled or its identity has failed
+    /// Give a relay a new key after its host was reinstalled or its identity became unusable
     #[command(after_help = "Example: postroad relay re-enroll fra-1\n\n\
-                            Prints a command that is valid once, for 7 days, and only on the relay's own host. The \
-                            relay keeps its name, its place in the pool and its links.")]
+                            Prints a single-use command that is valid for 7 days, and only on the relay's own host. \
+                            The relay keeps its name, its place in the pool and its links.")]
     ReEnroll(super::lost_host::Arguments),
 }
 
-/// Circuits that `relay show` names, the busiest first.
+/// The number of circuits that `relay show` lists, busiest first.
 const CARRIED_SHOWN: usize = 10;
 
 impl Command {
-    /// Runs the verb.
+    /// Runs the subcommand.
     ///
     /// # Errors
-    /// When the node does not answer or the cluster refuses.
+    /// Fails if the node is unreachable or the cluster rejects the request.
     pub fn run(&self, context: &Context) -> Result<Output, Failure> {
         match &self.verb {
             Verb::Add { name, advertise, valid_for } => add(context, name, advertise, *valid_for),
@@ -183,7 +186,7 @@ fn rebalance(context: &Context, dry_run: bool) -> Result<Output, Failure> {
     Ok(output)
 }
 
-// RP-6: one command with a one-time token, the cluster's address and the fingerprint of its authority.
+// RP-6: one command with a one-time token, the cluster's address and the authority's fingerprint.
 fn add(context: &Context, name: &Name, advertise: &str, valid_for: Duration) -> Result<Output, Failure> {
     let wanted = types::TokenCreate {
         role: Role::Relay,

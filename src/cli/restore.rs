@@ -1,4 +1,5 @@
-//! `postroad restore`: makes this host the only control node of a cluster whose control nodes are all lost.
+//! `postroad restore`: restores the cluster state from a backup after all control nodes are lost. This host becomes the
+//! only control node.
 
 use std::{
     fmt::Write as _,
@@ -33,41 +34,43 @@ use tokio::runtime::Handle;
 use super::{Context, backup::file, confirm, host_port, init, name_or_host, passphrase, service::advice::Advice};
 use crate::boot;
 
-/// Restore a cluster from a backup, after all its control nodes are lost
+/// Restore the cluster state from a backup file after all control nodes are lost
 #[derive(Debug, Args)]
 #[command(after_help = "Example: postroad restore harbour.backup --authority harbour.authority --name ams-1 \
                         --advertise ams-1.example.com:9443\n\n\
-                        Run this on a host with an empty data directory, and then start its node. The other nodes \
-                        follow without joining again. The lost control nodes can never return. If one of them is \
-                        left, use postroad control recover instead, which loses less.")]
+                        Run this command on a host with an empty data directory, and then start its node. The other \
+                        nodes reconnect without joining again. The lost control nodes can never rejoin. If any \
+                        control node survived, use postroad control recover instead, which loses fewer changes.\n\n\
+                        This command does not restore workload data. To return a workload's data to a restore \
+                        point, use postroad workload restore. For a guided recovery from lost hosts over SSH, \
+                        including their workloads, use postroad recover.")]
 pub struct Command {
     /// The file that postroad backup wrote, or - for standard input
     #[arg(value_name = "FILE")]
     file: PathBuf,
-    /// The encrypted authority file that init wrote
+    /// The encrypted authority file (the cluster's root CA) that init wrote
     #[arg(long, value_name = "FILE", required_unless_present_any = ["check", "new_authority"])]
     authority: Option<PathBuf>,
-    /// Replace a lost or stolen authority, and write the new one to this file; every other host must then be
-    /// re-enrolled
+    /// Replace a lost or stolen authority and write the new one to this file. All other hosts must then be re-enrolled
     #[arg(long, value_name = "FILE", conflicts_with_all = ["authority", "check"])]
     new_authority: Option<PathBuf>,
-    /// This node's name; with that of a lost control node, it takes over its links and workloads [default: node.name
-    /// in the configuration, else the host name]
+    /// This node's name. Use a lost control node's name to take over its links and workloads [default: node.name in the
+    /// configuration, otherwise the host name]
     #[arg(long, value_name = "NAME")]
     name: Option<Name>,
-    /// The address at which other nodes reach this one [default: relay.advertised in the configuration]
+    /// The address at which other nodes reach this node [default: relay.advertised in the configuration]
     #[arg(long, value_name = "HOST:PORT", value_parser = host_port)]
     advertise: Option<String>,
-    /// Read the backup's passphrase from this file instead of asking for it
+    /// Read the backup's passphrase from this file instead of prompting for it
     #[arg(long, value_name = "FILE", conflicts_with = "identity")]
     passphrase_file: Option<PathBuf>,
-    /// The key file of age-keygen, for a backup that was written with --recipient
+    /// The age private key file, for a backup that was created with --recipient
     #[arg(long, value_name = "FILE")]
     identity: Option<PathBuf>,
-    /// Read the authority's passphrase from this file instead of asking for it
+    /// Read the authority's passphrase from this file instead of prompting for it
     #[arg(long, value_name = "FILE")]
     authority_passphrase_file: Option<PathBuf>,
-    /// Only check that the backup opens, and that the authority fits it if one is given
+    /// Only check that the backup can be decrypted, and that it matches the authority if one is given
     #[arg(long)]
     check: bool,
     /// Do not ask for confirmation
@@ -76,10 +79,11 @@ pub struct Command {
 }
 
 impl Command {
-    /// Restores the cluster. Both files are opened and checked before the data directory is touched.
+    /// Restores the cluster. Both files are decrypted and validated before the data directory is touched.
     ///
     /// # Errors
-    /// When a file does not open, the directory belongs to a node, or a control node of the backup still answers.
+    /// Fails if a file cannot be decrypted, the data directory already belongs to a node, or a control node from the
+    /// backup is still reachable.
     pub fn run(&self, context: &Context) -> Result<Output, Failure> {
         let (document, mut backup) = file::open(&self.file, self.passphrase_file.as_deref(), self.identity.as_deref())?;
         let open = |path: &PathBuf| passphrase::open_authority_file(path, self.authority_passphrase_file.as_deref());
@@ -121,8 +125,8 @@ impl Command {
             (None, Some(path)) => {
                 let authority = self.create_authority(path, &document.cluster)?;
                 backup.replace_authority(&authority, &SystemEntropy);
-                // If the restore fails, the new authority's file is removed. No cluster uses it, and it would make the
-                // same command fail the next time.
+                // If the restore fails, remove the new authority file. No cluster uses it, and it would make a retry
+                // fail.
                 let state = restore(backup, &authority).inspect_err(|_| drop(fs::remove_file(path)))?;
                 let next = how_nodes_move(&state, path, &advice);
                 (state, next)
@@ -145,7 +149,7 @@ impl Command {
         format!("the cluster goes back to its state of {age}, and {lost} can never return{hosts}")
     }
 
-    /// Writes a new authority before any cluster depends on it.
+    /// Creates a new authority, and saves it before any cluster depends on it.
     fn create_authority(&self, path: &Path, cluster: &Name) -> Result<Authority, Failure> {
         let prompt = "Passphrase of the new authority: ";
         let passphrase = passphrase::choose_for(prompt, self.authority_passphrase_file.as_deref())?;
@@ -188,7 +192,7 @@ fn describe(document: &BackupDocument, backup: &Backup) -> Output {
     Output::new(data, human)
 }
 
-/// Adds the verdict of `--check`, and the control nodes whose place a restore can take.
+/// Appends the result of `--check`, and the control nodes that a restore can replace.
 fn checked(mut output: Output, backup: &Backup, has_authority: bool) -> Output {
     let controls = backup.state.issuers.keys().filter_map(|node| backup.state.nodes.get(node));
     let controls = controls
@@ -231,7 +235,7 @@ fn how_nodes_move(state: &ClusterState, authority: &Path, advice: &Advice) -> St
     )
 }
 
-/// `postroad control restore-report`.
+/// Implements `postroad control restore-report`.
 pub(super) fn report(context: &Context, accept: bool) -> Result<Output, Failure> {
     let endpoint = if accept { endpoint::RESTORE_ACCEPT } else { endpoint::RESTORE_REPORT };
     let (report, output) = context.call(endpoint.request())?;
@@ -288,11 +292,11 @@ fn describe_report(report: &RestoreReport) -> String {
     text
 }
 
-/// A line for each finding. Each end of a new link is a finding with only its own flag. The findings are sorted, so the
-/// ends of one link are adjacent, and are joined into one command.
+/// Formats one line per finding. Each end of a new link is a separate finding with a single flag. The findings are
+/// sorted, so the ends of a link are adjacent and can be merged into one command.
 fn finding_lines<'a>(findings: impl Iterator<Item = &'a Finding>) -> Vec<String> {
     let mut lines: Vec<String> = Vec::new();
-    // The link whose command is the last line.
+    // The link that the last line adds.
     let mut last_link = None;
     for finding in findings {
         let Finding { subject, what, .. } = finding;
@@ -301,7 +305,7 @@ fn finding_lines<'a>(findings: impl Iterator<Item = &'a Finding>) -> Vec<String>
             last_link = None;
             continue;
         };
-        // A finding has quotes around URLs, and none around other addresses.
+        // Findings quote URLs but not other addresses, so normalize the quoting.
         let words = shlex::split(flag).unwrap_or_else(|| vec![flag.to_owned()]);
         let flag = words.iter().map(quoted).collect::<Vec<_>>().join(" ");
         if last_link == Some(link)

@@ -1,4 +1,5 @@
-//! `postroad secret set|list|remove`: passwords, keys and certificates that workloads get as files or variables.
+//! `postroad secret set|list|remove`: manages the passwords, keys and certificates that workloads receive as files or
+//! environment variables.
 
 use std::{
     collections::BTreeMap,
@@ -32,10 +33,11 @@ use super::{
     workload::{Following, follow_all},
 };
 
-/// Keep passwords, keys and certificates for workloads
+/// Manage passwords, keys and certificates for workloads
 #[derive(Debug, Args)]
 #[command(after_help = "Example: postroad secret set db-password --file password.txt\n\n\
-                  A workload gets a secret by --secret-env or --secret-file. No command shows a value.")]
+                        To pass a secret to a workload, use --secret-env or --secret-file. No command prints a \
+                        secret's value.")]
 pub struct Command {
     #[command(subcommand)]
     verb: Verb,
@@ -45,21 +47,21 @@ pub struct Command {
 enum Verb {
     /// Set a secret from a file or standard input, and roll it out to the workloads that use it
     #[command(after_help = "Example: postroad secret set db-password --file password.txt\n\n\
-                  The command waits for the rollouts. A workload that fails with the new value returns to its \
-                  previous value, and the exit status is 1.")]
+                            The command waits for the rollouts to finish. If a workload fails with the new value, \
+                            it rolls back to the previous value and the exit status is 1.")]
     Set {
         /// The secret's name
         name: Name,
-        /// Refused without being shown: other users of the host can read a command's arguments
+        /// Rejected without being echoed, because other users on the host can read a command's arguments
         #[arg(hide = true)]
         value: Vec<String>,
-        /// The file that holds the value, text or binary [default: standard input]
+        /// Read the value, text or binary, from this file [default: standard input]
         #[arg(long, value_name = "FILE")]
         file: Option<PathBuf>,
         #[command(flatten)]
         following: Following,
     },
-    /// List the secrets and the workloads that use them, without the values
+    /// List secrets and the workloads that use them (values are not shown)
     #[command(after_help = "Example: postroad secret list")]
     List,
     /// Remove a secret that no workload uses
@@ -74,10 +76,10 @@ enum Verb {
 }
 
 impl Command {
-    /// Runs the verb.
+    /// Runs the subcommand.
     ///
     /// # Errors
-    /// When the value cannot be read, the node does not answer, or the cluster refuses.
+    /// Fails if the value cannot be read, the node is unreachable, or the cluster rejects the request.
     pub fn run(&self, context: &Context) -> Result<Output, Failure> {
         match &self.verb {
             Verb::Set { name, value, .. } if !value.is_empty() => Err(Failure::usage(
@@ -119,7 +121,7 @@ fn read_value(name: &Name, file: Option<&Path>) -> Result<SecretValue, Failure> 
                 .hint("Check the path, and that this user may read it"));
         }
     };
-    // A line end alone is what `echo "$UNSET"` writes.
+    // Treat a lone newline as empty, because that is what `echo "$UNSET"` prints.
     check_size(name, if value.trimmed().is_empty() { 0 } else { value.expose().len() })?;
     Ok(value)
 }
@@ -155,7 +157,7 @@ fn set(context: &Context, name: &Name, file: Option<&Path>, following: &Followin
     Ok(output)
 }
 
-/// A value is never converted, because a replica gets its file byte for byte.
+/// Warns about a UTF-16 value. It is not converted, because replicas receive the file byte for byte.
 fn utf16_warning(value: &[u8]) -> Option<String> {
     matches!(value, [0xff, 0xfe, ..] | [0xfe, 0xff, ..]).then(|| {
         "the value is UTF-16 text, which cannot be a variable and which few programs read; convert it with \
@@ -164,7 +166,7 @@ fn utf16_warning(value: &[u8]) -> Option<String> {
     })
 }
 
-/// The outcome of all rollouts together. Like the exit status, it is that of the first one that did not succeed.
+/// Returns the combined outcome of all rollouts. As with the exit status, the first unsuccessful rollout decides.
 fn outcome(results: &[Value], has_stopped: bool) -> &str {
     let mut outcomes = results.iter().filter_map(|result| result["outcome"].as_str());
     let failed = outcomes.clone().find(|outcome| !["done", "detached", "deferred"].contains(outcome));

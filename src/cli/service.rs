@@ -1,4 +1,4 @@
-//! `postroad service install|remove`: the systemd units of this host's node or of a database balancer.
+//! `postroad service install|remove`: manages the systemd units for this host's node or for a database balancer.
 
 pub(super) mod advice;
 pub(super) mod inspect;
@@ -41,22 +41,23 @@ pub struct Command {
 
 #[derive(Debug, Subcommand)]
 enum Verb {
-    /// Write the systemd unit, and print the command that starts it
+    /// Write the systemd unit and print the command that starts it
     #[command(after_help = "Example: postroad service install --print\n\n\
-                            First create or join a cluster: postroad init, postroad join. The unit fits the \
-                            configuration that this command reads. Run the command again after you change a path, \
-                            workload.run, workload.engine, alert.command or health.dns_command. On a host with the \
-                            package, it writes a unit only if the package's unit does not fit.")]
+                            First create or join a cluster with postroad init or postroad join. The unit is \
+                            generated from the current configuration, so run this command again after you change a \
+                            path, workload.run, workload.engine, alert.command or health.dns_command. If Postroad \
+                            was installed from the package, the command only writes a unit if the packaged unit \
+                            does not match the configuration.")]
     Install {
         #[command(flatten)]
         place: Place,
-        /// With --print: print the unit for a package, which does not depend on this host
+        /// With --print, print the host-independent unit that goes into the package
         #[arg(long, requires = "print", conflicts_with_all = ["database_balancer", "user"])]
         for_package: bool,
     },
-    /// Remove the unit; the node's data stays
+    /// Remove the unit, keeping the node's data
     #[command(after_help = "Example: postroad service remove --yes\n\n\
-                            This does not stop the service: systemctl disable --now postroad")]
+                            This does not stop the service. To stop it, run: systemctl disable --now postroad")]
     Remove {
         #[command(flatten)]
         place: Place,
@@ -64,10 +65,10 @@ enum Verb {
         #[arg(long)]
         yes: bool,
     },
-    /// Say which cluster this host belongs to; postroad setup runs this
+    /// Print which cluster this host belongs to (used by postroad setup)
     #[command(hide = true, after_help = "Example: postroad service inspect")]
     Inspect,
-    /// Open these ports for a moment, and try those of other hosts; postroad setup runs this
+    /// Open these ports temporarily and probe the ports of other hosts (used by postroad setup)
     #[command(hide = true, after_help = "Example: postroad service probe 9443")]
     Probe {
         /// A port to open
@@ -81,35 +82,36 @@ struct Place {
     /// Print the unit instead of writing it
     #[arg(long)]
     print: bool,
-    /// Run a database balancer without a cluster, from this configuration, instead of the node
+    /// Run a standalone database balancer with this configuration instead of the node
     #[arg(long, value_name = "FILE")]
     database_balancer: Option<PathBuf>,
-    /// A name for the balancer's unit [default: none for the host's first balancer, else the file's name]
+    /// A name for the balancer's unit [default: none for the host's first balancer, otherwise the file name]
     #[arg(long, requires = "database_balancer")]
     name: Option<Name>,
-    /// The user that runs the service and owns its data [default: root; with the package, the unit's present user, else postroad]
+    /// The user that runs the service and owns its data [default: root; with the package, the unit's current user or
+    /// postroad]
     #[arg(long, value_name = "NAME", env = "POSTROAD_RELAY_RUN_USER")]
     user: Option<String>,
-    /// The directory of systemd's units
+    /// The systemd unit directory
     #[arg(long, value_name = "DIR", default_value = UNITS)]
     units: PathBuf,
 }
 
-/// The unit that a command is about.
+/// The unit that a command operates on.
 struct Target {
     units: PathBuf,
     name: String,
-    /// The configuration, if it is a balancer's.
+    /// The configuration file, if the unit runs a balancer.
     balancer: Option<PathBuf>,
-    /// The node's unit in the package, if this program came with it.
+    /// The packaged node unit, if this binary was installed from the package.
     packaged: Option<Installed>,
 }
 
 impl Command {
-    /// Runs the verb.
+    /// Runs the subcommand.
     ///
     /// # Errors
-    /// When the unit cannot be written or removed.
+    /// Fails if the unit cannot be written or removed.
     pub fn run(&self, context: &Context) -> Result<Output, Failure> {
         match &self.verb {
             Verb::Install { for_package: true, .. } => Ok(for_package()),
@@ -144,23 +146,23 @@ impl Target {
         self.units.join(&self.name)
     }
 
-    /// The package's unit, if it applies whenever this unit's file is absent.
+    /// Returns the packaged unit, if systemd falls back to it when this unit's file is absent.
     fn fallback(&self) -> Option<&Installed> {
         if self.balancer.is_none() && self.units == Path::new(UNITS) { self.packaged.as_ref() } else { None }
     }
 
-    /// The user of a new unit.
+    /// Returns the default user for a new unit.
     fn usual_user(&self) -> &str {
         self.packaged.as_ref().and_then(Installed::user).unwrap_or("root")
     }
 
-    /// The files of the keepers' and the slices' units that are installed, which go with the node's.
+    /// Returns the installed keeper and slice unit files, which belong to the node's unit.
     fn keeper_files(&self) -> Vec<PathBuf> {
         let paths = KEEPER_UNITS.into_iter().chain(SLICE_UNITS).map(|name| self.units.join(name));
         paths.filter(|path| self.balancer.is_none() && path.exists()).collect()
     }
 
-    /// The command of this verb for the same unit, for a shell. Flags without a value are left out.
+    /// Formats a shell command that runs `verb` on the same unit. Flags without a value are omitted.
     fn command(&self, verb: &str, mut flags: Vec<(&str, Option<String>)>) -> Result<String, Failure> {
         flags.push(("--name", installed::balancer_name(&self.name).map(str::to_owned)));
         flags.push(("--units", (self.units != Path::new(UNITS)).then(|| self.units.display().to_string())));
@@ -169,7 +171,7 @@ impl Target {
         Ok(shell_line(&words))
     }
 
-    /// The command that makes the installed unit.
+    /// Returns the command that recreates the installed unit.
     fn install_command(&self) -> Result<String, Failure> {
         let unit = Installed::read(&self.path());
         let config = if self.balancer.is_some() { "--database-balancer" } else { "--config" };
@@ -187,7 +189,7 @@ fn shell_line(words: &[String]) -> String {
 
 fn install(context: &Context, place: &Place, target: &Target) -> Result<Output, Failure> {
     let installed = Installed::read(&target.path());
-    // An administrator who has chosen root over the package's user does not have to repeat that.
+    // Keep the installed unit's user, so that an administrator who overrode the package's user need not repeat that.
     let present = installed.user().filter(|_| target.packaged.is_some());
     let user = place.user.as_deref().or(present).unwrap_or(target.usual_user());
     let plan = match &target.balancer {
@@ -208,7 +210,7 @@ fn install(context: &Context, place: &Place, target: &Target) -> Result<Output, 
         return Ok(Output::new(data, files[0].1.clone()).warn(plan.warnings.clone()).warn(others));
     }
     if target.fallback().is_some_and(|packaged| packaged.text() == files[0].1) {
-        // The package's unit is used instead of a copy, which would miss the changes of later packages.
+        // Use the packaged unit rather than a copy, which would miss changes from package upgrades.
         let own: Vec<PathBuf> = [target.path()].into_iter().filter(|path| path.exists()).collect();
         let mut lines = vec![format!("the package's unit fits this configuration: {PACKAGED}")];
         lines.extend(remove_files(&[own, target.keeper_files()].concat())?);
@@ -245,7 +247,7 @@ fn install(context: &Context, place: &Place, target: &Target) -> Result<Output, 
     Ok(Output::new(data, lines.join("\n")).warn(plan.warnings.clone()))
 }
 
-/// One line of commands that need root.
+/// Joins commands that need root into one line.
 fn in_turn(commands: &[&str]) -> String {
     commands.iter().map(|command| format!("{}{command}", advice::sudo())).collect::<Vec<_>>().join(" && ")
 }
@@ -260,14 +262,14 @@ fn for_package() -> Output {
     Output::new(json!({ "unit": unit::NODE, "path": PACKAGED, "text": text, "other_units": [] }), text)
 }
 
-/// Writes a unit if it differs, and says what was done.
+/// Writes a unit if it has changed, and returns a line that reports what was done.
 fn write(path: &Path, text: &str) -> Result<String, Failure> {
     let what = match fs::read(path) {
         Ok(before) if before == text.as_bytes() => return Ok(format!("was up to date: {}", path.display())),
         Ok(_) => "replaced",
         Err(_) => "wrote",
     };
-    // systemd takes an empty unit for a masked one, so a crash must leave the old text or the new.
+    // Write atomically, because systemd treats an empty unit file as masked.
     let aside = path.with_added_extension("new");
     let written = fs::File::create(&aside).and_then(|mut file| {
         file.write_all(text.as_bytes())?;
@@ -317,7 +319,7 @@ fn remove(context: &Context, place: &Place, target: &Target, yes: bool) -> Resul
     Ok(Output::new(json!({ "path": path }), human).warn(warning))
 }
 
-/// Removes the container that holds the volumes of the unit's node. Returns a warning if it stays.
+/// Removes the container that holds the node's volumes. Returns a warning if it cannot be removed.
 fn release_volumes(context: &Context, unit: &Installed) -> Result<Option<String>, Failure> {
     let file = unit.flag("--config").map(PathBuf::from).or_else(|| context.global.config.clone());
     let data = unit.flag("--data").map(PathBuf::from).or_else(|| context.global.data.clone());
@@ -334,7 +336,7 @@ fn remove_files(paths: &[PathBuf]) -> Result<Vec<String>, Failure> {
     let remove = |path: &PathBuf| {
         fs::remove_file(path).map_err(|error| failed("remove", path, &error))?;
         if let Some(drop_ins) = drop_in_directory(path) {
-            // It stays if the administrator has files in it.
+            // This fails, as intended, if the administrator has other files in the directory.
             let _ = fs::remove_dir(drop_ins);
         }
         Ok(format!("removed {}", path.display()))

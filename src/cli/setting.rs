@@ -1,4 +1,4 @@
-//! `postroad setting list|show|set`: settings of the whole cluster.
+//! `postroad setting list|show|set`: manages cluster-wide settings.
 
 use clap::{Args, Subcommand};
 use postroad_api::{endpoint, types};
@@ -10,10 +10,11 @@ use postroad_host::output::{
 
 use super::{Context, segment};
 
-/// List and change the settings of the whole cluster
+/// List and change cluster-wide settings
 #[derive(Debug, Args)]
 #[command(after_help = "Example: postroad setting list\n\n\
-                  Settings of a single node are in its configuration file: postroad config show")]
+                        Per-node settings are in the node's configuration file. To see them, run: postroad config \
+                        show")]
 pub struct Command {
     #[command(subcommand)]
     verb: Verb,
@@ -21,16 +22,16 @@ pub struct Command {
 
 #[derive(Debug, Subcommand)]
 enum Verb {
-    /// List every setting with its value, its allowed range and its purpose
+    /// List all settings with their value, allowed range and description
     #[command(after_help = "Example: postroad setting list")]
     List,
-    /// Show one setting
+    /// Show a setting
     #[command(after_help = "Example: postroad setting show policy_lease_hours")]
     Show {
         /// The setting's name
         name: String,
     },
-    /// Change one setting
+    /// Change a setting
     #[command(after_help = "Example: postroad setting set policy_lease_hours 48")]
     Set {
         /// The setting's name
@@ -40,7 +41,7 @@ enum Verb {
     },
 }
 
-/// A node of an earlier release knows only the stored name.
+/// Returns the stored name for use in a URL path, because nodes of earlier releases know only that name.
 fn name_in_path(name: &str) -> Result<&str, Failure> {
     segment(stored_name(name))
 }
@@ -51,10 +52,10 @@ fn describe(setting: &types::Setting, style: Style) -> String {
 }
 
 impl Command {
-    /// Runs the verb.
+    /// Runs the subcommand.
     ///
     /// # Errors
-    /// When the node does not answer, or the value is out of bounds.
+    /// Fails if the node is unreachable or the value is out of range.
     pub fn run(&self, context: &Context) -> Result<Output, Failure> {
         match &self.verb {
             Verb::List => {

@@ -1,4 +1,5 @@
-//! `postroad status`: whether each workload runs, what is wrong, and whether a host may fail.
+//! `postroad status`: shows whether each workload is running, what is wrong, and whether the cluster can survive the
+//! loss of a host.
 
 mod details;
 
@@ -30,46 +31,46 @@ use postroad_host::{
 
 use super::{Context, node::reload::status_lines};
 
-/// The workloads that are shown without `--verbose`, so that the problems stay on the screen.
+/// The number of workloads shown without `--verbose`. The limit keeps the problems on the screen.
 const WORKLOADS_SHOWN: usize = 10;
 
-/// The outages that are named below their common cause.
+/// The number of outages listed below their common cause.
 const OUTAGES_SHOWN: usize = 3;
 
 const WITHOUT_LEADER: &str = "No leader answers, so this is what the node sees or last knew, and may be old.";
 
-/// Show whether each workload is up, what is wrong and what to do
+/// Show the health of the cluster and its workloads, and how to fix problems
 #[derive(Debug, Args)]
 #[command(after_help = "Example: postroad status\n\n\
-                        The first line gives the cluster's state:\n\
-                        ok: there is no problem.\n\
-                        at risk: everything works now, but one more failure could interrupt service.\n\
-                        degraded: a part is broken, and the rest works without it.\n\
-                        failing: something does not work.\n\n\
-                        Each workload follows with its nodes and its address, and then each problem with its next \
-                        command. A lost host is one problem. The last line says whether the fleet would survive the \
-                        loss of a host. --json has every problem and figure.\n\n\
-                        Exit status, for monitoring: 0 ok or at risk, 1 degraded or failing, 4 no node runs here, 5 \
-                        the node does not answer in time.")]
+                        The first line shows the state of the cluster:\n\
+                        \x20 ok        There are no problems.\n\
+                        \x20 at risk   Everything works, but one more failure could interrupt service.\n\
+                        \x20 degraded  A component is broken, but the rest works without it.\n\
+                        \x20 failing   Something is not working.\n\n\
+                        The workloads follow with their nodes and addresses, and then each problem with a \
+                        recommended command. A lost host counts as one problem. The last line shows whether the \
+                        cluster would survive the loss of a host. --json includes all problems and figures.\n\n\
+                        Exit status for monitoring: 0 ok or at risk, 1 degraded or failing, 4 no node is running on \
+                        this host, 5 the node timed out.")]
 pub struct Command {
-    /// Also show every consequence of a problem, the control plane, relays, circuits and the node's processes
+    /// Also show all consequences of each problem, the control plane, relays, circuits and the node's processes
     #[arg(short, long)]
     verbose: bool,
 }
 
-/// What only control nodes know.
+/// The information that only control nodes have.
 struct Fleet {
     nodes: usize,
     workloads: Vec<WorkloadStatus>,
-    /// Whether it would survive the loss of a host, and the sentence for that.
+    /// Whether the cluster would survive the loss of a host, and the sentence that reports it.
     verdict: Option<(bool, String)>,
 }
 
 impl Command {
-    /// Sends the request and formats the answer.
+    /// Sends the request and formats the response.
     ///
     /// # Errors
-    /// When the node does not answer.
+    /// Fails if the node is unreachable.
     pub fn run(&self, context: &Context) -> Result<Output, Failure> {
         let (status, mut output) = context.call(endpoint::STATUS_SHOW.request())?;
         output.exit = exit(status.severity);
@@ -82,7 +83,7 @@ impl Command {
                 verdict: Some(survival::verdict(control, &status.relays, &status.workloads)),
                 workloads: status.workloads.clone(),
             }),
-            // The node has waited for a control node in vain, and would do so again.
+            // The node already timed out waiting for a control node, and would do so again.
             None if !output.warnings.is_empty() => Err("no control node answers".to_owned()),
             None => ask_control_node(context).map_err(|failure| failure.message),
         };
@@ -128,7 +129,7 @@ impl Command {
     }
 
     fn workloads(&self, all: &[WorkloadStatus], status: &Status, style: Style) -> Vec<String> {
-        // A fleet that serves only links or balancers needs no advice to add one.
+        // Do not suggest adding a workload to a cluster that only serves links or balancers.
         if all.is_empty() && !details::services(status, false).is_empty() {
             return Vec::new();
         }
@@ -138,7 +139,7 @@ impl Command {
             lines.push(format!("and {} more: postroad workload list", all.len() - shown.len()));
         }
         for workload in shown {
-            // The reason is left out once the workload has a `WORKLOAD_DOWN` problem, which gives the same reason.
+            // Omit the reason if the workload has a `WORKLOAD_DOWN` problem, which repeats it.
             let is_down =
                 |problem: &Problem| problem.code == "WORKLOAD_DOWN" && problem.name() == workload.name.as_str();
             if let Some(reason) = &workload.reason
@@ -151,7 +152,7 @@ impl Command {
     }
 }
 
-/// The node passes both requests on.
+/// Fetches the cluster-wide information. The node forwards both requests to a control node.
 fn ask_control_node(context: &Context) -> Result<Fleet, Failure> {
     let workloads = context.call(endpoint::WORKLOAD_PAGE.request())?.0.workloads;
     let (overview, _) = context.call(endpoint::OVERVIEW_PAGE.request())?;
@@ -163,7 +164,7 @@ fn ask_control_node(context: &Context) -> Result<Fleet, Failure> {
     Ok(Fleet { nodes: overview.cards.len(), workloads, verdict })
 }
 
-/// "At risk" exits with 0: everything works, and a single host is always at risk, which should wake nobody.
+/// "At risk" exits with 0. Everything works, and a single-host cluster is always at risk, which should not page anyone.
 const fn exit(severity: Severity) -> Option<Kind> {
     match severity {
         Severity::Ok | Severity::AtRisk => None,
@@ -199,11 +200,12 @@ fn mark(severity: Severity, style: Style) -> String {
     sign + " "
 }
 
-/// A problem's message with its age. The reader may be on another machine, so a problem of "this node" names it.
+/// Formats a problem's message and age. A local problem gets the node's name, because the user may be on another
+/// machine.
 fn finding(problem: &Problem, status: &Status) -> String {
     let place = if problem.local { format!("on {}: ", status.node.name) } else { String::new() };
     let age = status.now.since(problem.since);
-    // That message has its own duration.
+    // The `CONTROL_SILENT` message already includes a duration.
     let is_timed = age.as_secs() == 0 || problem.code == "CONTROL_SILENT";
     let age = if is_timed { String::new() } else { format!(" (for {})", format::duration(age)) };
     format!("{place}{}{age}", problem.message)

@@ -1,4 +1,4 @@
-//! `postroad tail`: the last messages of an actor, and new ones as they arrive.
+//! `postroad tail`: shows an actor's recent messages, and optionally follows new ones.
 
 use std::{
     io::{self, Write as _},
@@ -17,17 +17,17 @@ use postroad_runtime::inspect::JournalEntryView;
 
 use super::{Context, read};
 
-/// How often new messages are asked for.
+/// The interval for polling new messages.
 const ASK_EVERY: Duration = Duration::from_millis(500);
 
-/// Show an actor's last messages, and new ones as they arrive
+/// Show or follow an actor's recent messages
 #[derive(Debug, Args)]
 #[command(after_help = "Example: postroad tail node/control\n\n\
-                        With --follow, the command runs until Ctrl-C and prints a line for each message, or a JSON \
-                        object with --json. If more than 256 messages arrive in half a second, only the newest are \
-                        shown.")]
+                        With --follow, the command runs until Ctrl-C and prints one line per message, or one JSON \
+                        object with --json. If more than 256 messages arrive within half a second, only the newest \
+                        are shown.")]
 pub struct Command {
-    /// The actor's path, as postroad top shows it
+    /// The actor's path, as shown by postroad top
     path: String,
     /// Show new messages as they arrive
     #[arg(short, long)]
@@ -35,16 +35,16 @@ pub struct Command {
     /// The node that runs the actor [default: the node on this host]
     #[arg(long, value_name = "NAME")]
     on: Option<String>,
-    /// How many of the latest messages to show
+    /// Number of recent messages to show
     #[arg(long, value_name = "COUNT", default_value_t = 20, value_parser = clap::value_parser!(u64).range(1..=256))]
     messages: u64,
 }
 
 impl Command {
-    /// Sends the request and formats the answer.
+    /// Sends the request and formats the response.
     ///
     /// # Errors
-    /// When the node does not answer or has no such actor.
+    /// Fails if the node is unreachable or the actor does not exist.
     pub fn run(&self, context: &Context) -> Result<Output, Failure> {
         let mut output = self.ask(context, self.messages)?;
         let page: Actor = read(&output)?;
@@ -55,10 +55,10 @@ impl Command {
         let mut last = 0;
         let mut page = page;
         loop {
-            // Newest first on the page, oldest first in a log.
+            // The response lists the newest message first, but a log starts with the oldest.
             for message in page.messages.iter().rev().filter(|message| message.number > last) {
                 if say(message, context.global.json).is_err() {
-                    // Whoever reads us has read enough, as `head` does.
+                    // The reader closed the pipe, as `head` does.
                     return Ok(Output::default());
                 }
             }

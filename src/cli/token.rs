@@ -1,4 +1,4 @@
-//! `postroad token create|list|revoke`: one-time invitations to join.
+//! `postroad token create|list|revoke`: manages one-time join tokens.
 
 use std::time::Duration;
 
@@ -29,42 +29,42 @@ pub struct Command {
 
 #[derive(Debug, Subcommand)]
 enum Verb {
-    /// Create a one-time token, and print the join command for the new host
+    /// Create a one-time token and print the join command for the new host
     #[command(after_help = "Example: postroad token create --role control --valid-for 30min\n\n\
-                            The token is shown only once. Anyone who has it can join one host until it expires, so \
-                            pass it on securely. The printed command only joins the host. Afterwards, start its \
-                            node: postroad node")]
+                            The token is shown only once. Until it expires, anyone who has it can join one host, so \
+                            share it securely. The printed command only joins the host. Afterwards, start its node \
+                            with: postroad node")]
     Create {
-        /// The new node's role: control (holds the cluster's state, and is a relay too), relay (carries the links'
-        /// traffic) or node (needs no open port)
+        /// The new node's role: control (stores the cluster state and is also a relay), relay (carries link traffic) or
+        /// node (needs no open port)
         #[arg(long, value_name = "ROLE", value_parser = joinable)]
         role: Role,
-        /// How long the token is valid, such as 90s, 30min, 1h or 2d; at most 7d
+        /// How long the token is valid, such as 90s, 30min, 1h or 2d (at most 7d)
         #[arg(long, value_name = "TIME", default_value = "1h", value_parser = lifetime)]
         valid_for: Duration,
-        /// Allow only a node of this name to join [default: any name; the new node takes its host's name]
+        /// Only allow a node with this name to join [default: any name, and the new node uses its host name]
         #[arg(long, value_name = "NAME")]
         name: Option<postroad_cluster::id::Name>,
-        /// The address at which others will reach a new control node or relay; it is put into the printed command
+        /// The address at which other nodes will reach the new control node or relay, for the printed command
         #[arg(long, value_name = "HOST:PORT", value_parser = host_port)]
         advertise: Option<String>,
     },
-    /// List tokens, without their secrets
+    /// List tokens (secrets are not shown)
     #[command(after_help = "Example: postroad token list")]
     List,
-    /// Revoke a token that was not used
+    /// Revoke an unused token
     #[command(after_help = "Example: postroad token revoke token-4711")]
     Revoke {
-        /// The token's id as the list shows it, or the token itself
+        /// The token's id from postroad token list, or the token itself
         token: String,
     },
 }
 
 impl Command {
-    /// Runs the verb.
+    /// Runs the subcommand.
     ///
     /// # Errors
-    /// When the node does not answer or the cluster refuses.
+    /// Fails if the node is unreachable or the cluster rejects the request.
     pub fn run(&self, context: &Context) -> Result<Output, Failure> {
         match &self.verb {
             Verb::Create { role, valid_for, name, advertise } => {
@@ -157,13 +157,13 @@ fn revoke(context: &Context, token: &str) -> Result<Output, Failure> {
 
 fn joinable(text: &str) -> Result<Role, String> {
     match text.to_ascii_lowercase().parse::<Role>()? {
-        // No protocol uses an operator's certificate yet, so a token for one would be useless.
+        // No protocol uses operator certificates yet, so such a token would be useless.
         Role::Operator => Err("nodes join as control, relay or node".to_owned()),
         role => Ok(role),
     }
 }
 
-/// A duration as `90s`, `30min`, `1h` or `2d`.
+/// Parses a duration such as `90s`, `30min`, `1h` or `2d`.
 pub(super) fn lifetime(text: &str) -> Result<Duration, String> {
     let digits = text.bytes().take_while(u8::is_ascii_digit).count();
     let (number, unit) = text.split_at(digits);
@@ -183,7 +183,7 @@ pub(super) fn lifetime(text: &str) -> Result<Duration, String> {
     }
 }
 
-/// What `relay add` asks for, in the same way.
+/// Creates the token for `relay add`.
 pub(super) fn relay_add(context: &Context, wanted: &types::TokenCreate) -> Result<(Output, types::Token), Failure> {
     let (token, output) = context.call(endpoint::TOKEN_CREATE.with(wanted))?;
     Ok((output, token))

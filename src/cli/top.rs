@@ -1,4 +1,4 @@
-//! `postroad top`: the actors of a node, the busiest first.
+//! `postroad top`: lists a node's actors, busiest first.
 
 use clap::{Args, ValueEnum};
 use postroad_admin::console::grid;
@@ -7,7 +7,7 @@ use postroad_host::output::{errors::Failure, result::Output};
 
 use super::{Context, read};
 
-/// What actors are sorted by.
+/// The sort order of the actors.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 enum Sort {
     Busy,
@@ -19,34 +19,34 @@ enum Sort {
     Path,
 }
 
-/// List a node's actors, the busiest first
+/// List a node's actors, busiest first
 #[derive(Debug, Args)]
 #[command(after_help = "Example: postroad top --sort depth\n\n\
-                        The list is printed once. For a live view, use postroad console. The wait is the 99th \
-                        percentile within the window.")]
+                        The list is printed once. For a live view, use postroad console. The wait time is the 99th \
+                        percentile over the window.")]
 pub struct Command {
-    /// The node whose actors are listed [default: the one on this host]
+    /// The node whose actors to list [default: the node on this host]
     #[arg(long, value_name = "NAME")]
     on: Option<String>,
     /// The column to sort by
     #[arg(long, value_enum, default_value_t = Sort::Busy)]
     sort: Sort,
-    /// Only actors whose path or behavior contains this text
+    /// Only list actors whose path or behavior contains this text
     #[arg(long, value_name = "WORDS")]
     search: Option<String>,
-    /// How many actors to list
+    /// Number of actors to list
     #[arg(long, value_name = "COUNT", default_value_t = 20, value_parser = clap::value_parser!(u64).range(1..=1_000))]
     limit: u64,
-    /// The period that waits, rates and busy shares cover, in seconds: 5, 20 or 59
+    /// The time window for wait times, rates and utilization, in seconds: 5, 20 or 59
     #[arg(long, value_name = "SECONDS", default_value_t = 20, value_parser = clap::value_parser!(u64).range(1..=59))]
     window: u64,
 }
 
 impl Command {
-    /// Sends the request and formats the answer.
+    /// Sends the request and formats the response.
     ///
     /// # Errors
-    /// When the node does not answer.
+    /// Fails if the node is unreachable.
     pub fn run(&self, context: &Context) -> Result<Output, Failure> {
         let sort = self.sort.to_possible_value().map(|value| value.get_name().to_owned()).unwrap_or_default();
         let request = endpoint::ACTORS_PAGE

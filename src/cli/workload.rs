@@ -1,4 +1,4 @@
-//! `postroad workload`: programs that the cluster keeps running.
+//! `postroad workload`: manages the programs and containers that the cluster keeps running.
 
 mod adopt;
 mod adoptable;
@@ -46,12 +46,12 @@ pub(super) use self::follow::{Following, follow_all, interrupt::Interrupt};
 use self::order::{move_to, order, remove};
 use super::{Context, explain::explain_workload, options::Parsed};
 
-/// Run programs and containers that restart on another node when their node fails
+/// Run programs and containers that fail over to another node if their node fails
 #[derive(Debug, Args)]
 #[command(after_help = "Example: postroad workload add api --run \"/srv/api --port 8080\" --on any\n\n\
-                        A node runs workloads only if its postroad.toml has run = \"on\" under [workload]. A replica \
-                        is one running instance of a workload. Relays vote on which node runs a workload's only \
-                        replica, so its failover works even while every control node is down.")]
+                        A node only runs workloads if its postroad.toml has run = \"on\" under [workload]. A \
+                        replica is one running instance of a workload. The relays vote on which node runs a \
+                        single-replica workload, so its failover works even while all control nodes are down.")]
 pub struct Command {
     #[command(subcommand)]
     verb: Verb,
@@ -60,27 +60,29 @@ pub struct Command {
 #[derive(Debug, Subcommand)]
 enum Verb {
     /// Add a workload and start it
-    #[command(after_help = "Example: postroad workload add shop --compose compose.yaml --service web --port 80 --url \
-                      https://shop.example.org\n\n\
-                      Add --build if the project builds images. A program of --run must already be installed on each \
-                      node, and stay in the foreground. It is restarted when it exits. The variable POSTROAD_EPOCH in \
-                      a replica's environment is a fencing token, which increases with each start.")]
+    #[command(after_help = "Example: postroad workload add shop --compose compose.yaml --service web --port 80 \
+                            --url https://shop.example.org\n\n\
+                            Add --build if the project builds images. A program given with --run must already be \
+                            installed on each node and must stay in the foreground. It is restarted when it exits. \
+                            Each replica gets the environment variable POSTROAD_EPOCH, a fencing token that \
+                            increases with every start.")]
     Add {
         /// The workload's name
         workload: Name,
         #[command(flatten)]
         flags: Parsed<flags::Add>,
-        /// Do not ask for confirmation if the project has had other data under Compose, or --url turns ACME on
+        /// Do not ask for confirmation, even if the project used different data under Compose or --url enables ACME
         #[arg(long, help_heading = flags::OF_COMMAND)]
         yes: bool,
-        /// Return once the cluster has accepted the workload, without waiting until it runs
+        /// Return as soon as the cluster accepts the workload, without waiting for it to start
         #[arg(long, help_heading = flags::OF_COMMAND)]
         detach: bool,
     },
-    /// Make a running container or Compose project a workload, without restarting it
+    /// Turn a running container or Compose project into a workload without restarting it
     #[command(after_help = "Example: postroad workload adopt shop\n\n\
-                      What runs becomes the first replica. It stays on its node unless --on names others too, of which \
-                      the next gets copies of its data. To see the obstacles first: postroad workload check shop")]
+                            The running containers become the first replica. The workload stays on its node unless \
+                            you list more nodes with --on, in which case the next node receives copies of its data. \
+                            To check for problems first, run: postroad workload check shop")]
     Adopt {
         /// The workload's name
         workload: Name,
@@ -91,26 +93,27 @@ enum Verb {
         /// Do not ask for confirmation
         #[arg(long)]
         yes: bool,
-        /// Return once the cluster has accepted the workload, without waiting for the takeover
+        /// Return as soon as the cluster accepts the workload, without waiting for the adoption to finish
         #[arg(long)]
         detach: bool,
     },
-    /// Change a workload; values that you do not give stay as they are
+    /// Change a workload, keeping the settings that you do not specify
     #[command(after_help = "Example: postroad workload set api --run \"/srv/api --port 9090\"\n\n\
-                            A change of the program or its health check is a rollout. One replica proves the new \
-                            revision first, and a revision that fails is rolled back. The exit status is 0 only if \
-                            the revision is proven and runs everywhere. An empty value removes a setting, as in \
-                            --memory=. --on adds a node to the list, and --off removes one.")]
+                            Changing the program or its health check starts a rollout. The new revision is tried on \
+                            one replica first, and is rolled back if it fails. The exit status is 0 only if the \
+                            revision passes its trial and runs on all replicas.\n\n\
+                            To clear a setting, pass an empty value, as in --memory=. Use --on to add a node to the \
+                            list, and --off to remove one.")]
     Set {
         /// The workload's name
         workload: Name,
         #[command(flatten)]
         flags: Parsed<flags::Set>,
-        /// Do not ask for confirmation if a mount gets another source, a Compose file is left out, a standby could
-        /// not be relied on, or --url turns ACME on
+        /// Do not ask for confirmation, even if a mount's source changes, a Compose file is omitted, a standby would be
+        /// unreliable, or --url enables ACME
         #[arg(long)]
         yes: bool,
-        /// Change nothing, and show the plan and what a check would find; not with --image, --compose or --mount
+        /// Only show the plan and the result of a check. Cannot be used with --image, --compose or --mount
         #[arg(long)]
         dry_run: bool,
         #[command(flatten)]
@@ -118,9 +121,10 @@ enum Verb {
     },
     /// Create or update a workload from a file, after showing the changes
     #[command(after_help = "Example: postroad workload apply api.toml\n\n\
-                            Applying the same file again changes nothing. For a template: postroad workload example")]
+                            Applying the same file again changes nothing. For a template, run: postroad workload \
+                            example")]
     Apply {
-        /// The workload's file, in TOML
+        /// The workload's TOML file
         file: PathBuf,
         #[command(flatten)]
         sending: Parsed<flags::Sending>,
@@ -130,14 +134,14 @@ enum Verb {
         #[command(flatten)]
         following: Following,
     },
-    /// Follow a workload's latest rollout to its end
+    /// Wait for a workload's latest rollout to finish
     #[command(after_help = "Example: postroad workload wait api --timeout 600\n\n\
-                            The exit status is that of the command that began the rollout: 0 only if the revision is \
-                            proven and runs everywhere. This command works on any node.")]
+                            The exit status is the same as for the command that started the rollout: 0 only if the \
+                            revision passes its trial and runs on all replicas. This command works on any node.")]
     Wait {
         /// The workload's name
         workload: Name,
-        /// Stop following the rollout after this many seconds, with exit status 5 [default: follow it to its end]
+        /// Stop waiting after this many seconds and exit with status 5 [default: wait until the rollout finishes]
         #[arg(long, value_name = "SECONDS", value_parser = clap::value_parser!(u32).range(1..))]
         timeout: Option<u32>,
     },
@@ -147,192 +151,205 @@ enum Verb {
         /// The workload's name
         workload: Name,
     },
-    /// Return a workload to an earlier revision
+    /// Roll a workload back to an earlier revision
     #[command(after_help = "Example: postroad workload rollback api 3\n\n\
-                            After an automatic rollback, this command does not go back further unless you name an \
-                            earlier revision. It then only accepts the failure, which ends its alert.")]
+                            After an automatic rollback, this command only acknowledges the failure and clears its \
+                            alert. To go back further, specify an earlier revision. A rollback does not revert \
+                            data. For that, use: postroad workload restore")]
     Rollback {
         /// The workload's name
         workload: Name,
-        /// The revision's number, as workload history shows it [default: the proven one before the current one]
+        /// The revision number from workload history [default: the last proven revision before the current one]
         revision: Option<u32>,
-        /// Do not ask at a terminal if that revision has other data
+        /// Do not ask for confirmation on a terminal if that revision uses different data
         #[arg(long)]
         yes: bool,
         #[command(flatten)]
         following: Following,
     },
-    /// Send the reload signal to every replica, which keeps running
+    /// Send the reload signal to all replicas, without restarting them
     #[command(after_help = "Example: postroad workload reload web\n\n\
-                            The workload needs a --reload-signal. A reload is no rollout: all replicas get the signal \
-                            at once, and nothing is rolled back.")]
+                            The workload must have a --reload-signal. Unlike in a rollout, all replicas receive the \
+                            signal at the same time, and nothing is rolled back.")]
     Reload {
         /// The workload's name
         workload: Name,
     },
-    /// Print an example file for apply, with every key explained
+    /// Print a commented example file for workload apply
     #[command(after_help = "Example: postroad workload example > api.toml")]
     Example,
     /// List the workloads and where they run
     #[command(after_help = "Example: postroad workload list")]
     List {
-        /// List instead the containers and Compose projects that run on the hosts, and are no workloads
+        /// List the running containers and Compose projects that are not workloads yet
         #[arg(long)]
         adoptable: bool,
     },
-    /// Show a workload: its state and addresses, what it survives, and where it runs
+    /// Show a workload's state, addresses and replicas, and which failures it survives
     #[command(after_help = "Example: postroad workload show api")]
     Show {
         /// The workload's name
         workload: Name,
-        /// Also show epochs, and the relays' votes and promises
+        /// Also show epochs and the relays' votes and promises
         #[arg(long)]
         verbose: bool,
     },
-    /// Explain why a workload runs where it does, why not elsewhere, and what would happen next
+    /// Explain why a workload runs on its nodes and not on others, and what would happen next
     #[command(after_help = "Example: postroad workload explain api")]
     Explain {
         /// The workload's name
         workload: Name,
     },
-    /// Show which failures a workload would survive, and what prevents it from surviving more
+    /// Check which failures a workload would survive, and what limits its availability
     #[command(after_help = "Example: postroad workload check api\n\n\
-                            The exit status is 0 only if the check finds no problem. If there is no workload of that \
-                            name, the command checks whether a running container or Compose project can be adopted. \
-                            With --compose, it says how a project would differ from Compose after add, the worst \
-                            first. Hosts may pull its images for that, and nothing else changes.")]
+                            The exit status is 0 only if the check finds no problems. If no workload has that name, \
+                            the command checks whether a running container or Compose project can be adopted.\n\n\
+                            With --compose, it shows how the project would behave differently as a workload than \
+                            under Compose, most serious differences first. Hosts may pull the project's images for \
+                            this, but nothing else changes.")]
     Check {
-        /// The workload's name; with --compose it may be left out, for that of the file's directory
+        /// The workload's name. With --compose, it defaults to the name of the file's directory
         #[arg(required_unless_present = "compose")]
         workload: Option<Name>,
-        /// The node that runs what is to be adopted [default: whichever node has it]
+        /// The node that runs the container or project to adopt [default: search all nodes]
         #[arg(long, value_name = "NODE")]
         host: Option<String>,
         #[command(flatten)]
         which: adopt::Which,
         #[command(flatten)]
         flags: Parsed<flags::Check>,
-        /// List every difference, also if they need more than one screen
+        /// List all differences, even if they do not fit on one screen
         #[arg(long, requires = "compose")]
         verbose: bool,
     },
-    /// Start a stopped workload, on the node where it last ran
+    /// Start a stopped workload on the node where it last ran
     #[command(after_help = "Example: postroad workload start api")]
     Start {
         /// The workload's name
         workload: Name,
     },
-    /// Stop a workload wherever it runs, until it is started again
+    /// Stop a workload on all nodes until it is started again
     #[command(after_help = "Example: postroad workload stop api\n\n\
-                            A replica gets its --stop-signal, and is killed after the workload's --stop-timeout.")]
+                            Each replica receives the --stop-signal, and is killed if it is still running after the \
+                            --stop-timeout.")]
     Stop {
         /// The workload's name
         workload: Name,
     },
-    /// Restart a workload; several replicas restart one after the other
+    /// Restart a workload, one replica at a time
     #[command(after_help = "Example: postroad workload restart api")]
     Restart {
         /// The workload's name
         workload: Name,
     },
-    /// Retry now a failback that failed, or a node on which a replica failed to start
+    /// Retry a failed failback now, or a node on which a replica failed to start
     #[command(after_help = "Example: postroad workload retry api\n\n\
-                            Without this command, a workload fails back at most twice an hour, and for an hour \
-                            avoids a node on which it failed to start. The --failback delay still applies.")]
+                            By default, a workload fails back at most twice an hour, and avoids a node for an hour \
+                            after failing to start there. This command lifts those limits. The --failback delay \
+                            still applies.")]
     Retry {
         /// The workload's name
         workload: Name,
     },
-    /// Move a workload's only replica to another node; in strict mode the workload is down briefly
+    /// Move a single-replica workload to another node (with brief downtime in strict mode)
     #[command(after_help = "Example: postroad workload move api web-2\n\n\
-                            A workload's data moves with it, and nothing is lost. It is copied while the workload runs, \
-                            and the rest after its stop. If that fails, the workload runs on where it was.")]
+                            The workload's data moves with it, and no writes are lost. The data is copied while the \
+                            workload runs, and the remaining changes are copied after it stops. If that fails, the \
+                            workload keeps running on its current node.")]
     Move {
         /// The workload's name
         workload: Name,
-        /// The node that is to run it
+        /// The node to move the workload to
         #[arg(value_name = "NODE", required_unless_present = "cancel")]
         to: Option<String>,
-        /// Give up the move or promotion of its data that is under way
+        /// Cancel the data move or promotion that is in progress
         #[arg(long, conflicts_with_all = ["to", "detach"])]
         cancel: bool,
-        /// Return once the cluster has accepted the move, without following it
+        /// Return as soon as the cluster accepts the move, without waiting for it to finish
         #[arg(long)]
         detach: bool,
     },
-    /// Show who owns a workload's data, who stands by, and how old its copies and its backup are
+    /// Show the owner and standby of a workload's data, and the age of its copies and backup
     #[command(after_help = "Example: postroad workload data shop\n\n\
-                            A workload with data gets a standby when its --on names a second node. The standby keeps \
-                            a few earlier copies too. Backups are off the cluster: postroad backups list")]
+                            A workload with data gets a standby when --on lists a second node. The standby also \
+                            keeps a few earlier copies. Backups are stored outside the cluster. To see them, run: \
+                            postroad backups list")]
     Data {
         /// The workload's name
         workload: Name,
-        /// Delete the workload's data on this node, which must not be its owner
+        /// Delete the workload's data on this node, which must not be the owner
         #[arg(long, value_name = "NODE", group = "deletion")]
         discard: Option<String>,
-        /// Delete the copies that are held from before a deletion, a set-back or a restore
+        /// Release the restore points held from before a deletion, a reversion to older files or a restore. Held copies
+        /// are deleted, and a held backup expires normally
         #[arg(long, group = "deletion")]
         release: bool,
         /// Do not ask for confirmation
         #[arg(long, requires = "deletion")]
         yes: bool,
     },
-    /// List the earlier copies and the backups of a workload's data, or return to one
+    /// List the restore points of a workload's data, or restore one
     #[command(after_help = "Example: postroad workload restore shop --at \"1 hour ago\"\n\n\
-                            The command shows the moment, and asks. The files are fetched and verified while the \
-                            workload runs, and it then stops briefly. The files that are replaced stay as a held copy, \
-                            so --undo returns to them.")]
+                            A restore point is an earlier copy or a backup. The command shows the selected restore \
+                            point and asks for confirmation. It fetches and verifies the files while the workload \
+                            runs, and then stops the workload briefly. The replaced files are kept as a held copy, \
+                            so you can return to them with --undo.\n\n\
+                            This command only restores one workload's data. To restore the cluster state, use \
+                            postroad restore. To recover from lost hosts, use postroad recover.")]
     Restore(restore::Restore),
-    /// Start a workload on its standby's copy after the owner of its data is lost; newer writes are lost
+    /// Start a workload from its standby's copy after the owner is lost (newer writes are lost)
     #[command(after_help = "Example: postroad workload promote shop\n\n\
-                            The command shows when the copy was taken, and asks. While the owner answers, use workload \
-                            move, which loses nothing. The old owner's data stays until you discard it.")]
+                            The command shows when the copy was taken and asks for confirmation. If the owner of \
+                            the data is still reachable, use workload move instead, which loses nothing. The old \
+                            owner keeps its data until you discard it.")]
     Promote {
         /// The workload's name
         workload: Name,
-        /// The new owner. The present owner, or a former one, goes on with the files that it has now [default: the
-        /// standby]
+        /// The new owner. A current or former owner continues with the files that it has now [default: the standby]
         #[arg(value_name = "NODE")]
         to: Option<String>,
         /// Do not ask for confirmation
         #[arg(long)]
         yes: bool,
-        /// Return once the cluster has accepted the promotion, without following it
+        /// Return as soon as the cluster accepts the promotion, without waiting for it to finish
         #[arg(long)]
         detach: bool,
     },
-    /// Turn off a workload's failover, and keep it on one node
+    /// Disable failover for a workload and keep it on one node
     #[command(after_help = "Example: postroad workload disable api --on web-1\n\n\
-                            The replica on that node is not restarted. It no longer needs the relays' votes, so it \
-                            keeps running even while the node is cut off. Other replicas stop. On the node of an adopted \
-                            container or project, the original is given back, and the workload is removed.")]
+                            The replica on that node is not restarted, and all other replicas stop. It no longer \
+                            needs the relays' votes, so it keeps running even if the node is cut off from the \
+                            cluster. If the workload was adopted on that node, the original container or project is \
+                            given back and the workload is removed.")]
     Disable {
         /// The workload's name
         workload: Name,
-        /// The node that keeps the workload [default: the one with its data or its original, or else one that runs it]
+        /// The node to keep the workload on [default: the node with its data or its original, otherwise a node that
+        /// runs it]
         #[arg(long, value_name = "NODE")]
         on: Option<String>,
         /// Do not ask for confirmation
         #[arg(long)]
         yes: bool,
     },
-    /// Show the output of a workload's replicas, wherever they run
+    /// Show the logs of a workload's replicas from all nodes
     #[command(after_help = "Example: postroad workload logs api --follow")]
     Logs(logs::Logs),
-    /// Run a command inside a replica, and print its output
+    /// Run a command inside a running replica
     #[command(after_help = "Example: postroad workload exec db -it -- psql\n\n\
-                            With -i or -t, bytes pass unchanged, there is no time limit, and the exit status is the \
-                            command's. Without them, the first 64 KiB of its output are printed at its end, and the \
-                            exit status is 0 only if the command's is. The command is written to the audit, which every \
-                            node can read, so keep passwords out of it.")]
+                            With -i or -t, input and output are streamed unchanged, there is no time limit, and the \
+                            command's exit status is passed through. Without them, the first 64 KiB of output are \
+                            printed when the command exits, and the exit status is 0 only if the command succeeded.\n\n\
+                            The command is recorded in the audit log, which every node can read, so do not include \
+                            passwords.")]
     Exec(exec::Exec),
-    /// Run a command in a new container or process, with the workload's image, settings, secrets and links
+    /// Run a one-off command in a new container or process with the workload's image, settings, secrets and links
     #[command(after_help = "Example: postroad workload run shop --service web -- ./manage.py migrate\n\n\
-                            It runs on the node of a replica, without a time limit, and the exit status is the \
-                            command's. The command is written to the audit, which every node can read, so keep \
-                            passwords out of it.")]
+                            The command runs on a replica's node without a time limit, and its exit status is \
+                            passed through. It is recorded in the audit log, which every node can read, so do not \
+                            include passwords.")]
     Run(exec::Wanted),
-    /// Remove a workload that was stopped
+    /// Remove a stopped workload
     #[command(after_help = "Example: postroad workload remove api --yes")]
     Remove {
         /// The workload's name
@@ -340,22 +357,22 @@ enum Verb {
         /// Do not ask for confirmation
         #[arg(long)]
         yes: bool,
-        /// Remove the workload without proof that it has stopped, when too many relays or nodes are lost
+        /// Remove the workload without confirming that it has stopped, for when too many relays or nodes are lost
         #[arg(long)]
         force: bool,
     },
-    /// Serve the workload commands as Model Context Protocol (MCP) tools, on standard input and output
+    /// Serve the workload commands as Model Context Protocol (MCP) tools over standard input and output
     #[command(after_help = "Example: postroad workload mcp\n\n\
-                            The MCP client gets all of your rights. On a control node, it can run any program on \
-                            every node that runs workloads.")]
+                            The MCP client gets all of your permissions. On a control node, it can run any program \
+                            on every node that runs workloads.")]
     Mcp,
 }
 
 impl Command {
-    /// Runs the verb.
+    /// Runs the subcommand.
     ///
     /// # Errors
-    /// Why it was not done.
+    /// Returns the subcommand's error.
     pub fn run(&self, context: &Context) -> Result<Output, Failure> {
         match &self.verb {
             Verb::Add { workload, flags, yes, detach } => change::add(context, workload, &flags.flags(), *yes, *detach),
@@ -422,7 +439,7 @@ fn show(context: &Context, name: &Name, verbose: bool) -> Result<Output, Failure
 fn explain(context: &Context, name: &Name) -> Result<Output, Failure> {
     let (workload, _) = present::workload(&context.client()?, name)?;
     let mut output = explain::output(&workload, context.style);
-    // The rest of the explanation needs no leader, so a failure here only adds a line.
+    // The rest of the explanation does not need a leader, so an error here only adds a line.
     let plan = match explain_workload(context, name.as_str()) {
         Ok(plan) => plan,
         Err(failure) => Output::new(json!(null), format!("The leader's plan is unknown: {}", failure.message)),

@@ -1,4 +1,4 @@
-//! The file of a backup: one JSON document, encrypted in the age format with a passphrase or to public keys.
+//! The backup file format: a JSON document, encrypted with age to a passphrase or to public keys.
 
 #![allow(deprecated, reason = "X25519 keys are the only ones that the age program of Debian 12 makes and reads")]
 
@@ -21,14 +21,14 @@ use crate::cli::passphrase;
 
 pub(in crate::cli) const PROMPT: &str = "Passphrase of the backup: ";
 
-/// How every file in the binary form of age begins.
+/// The magic bytes at the start of every binary age file.
 const AGE_BEGINS: &[u8; 19] = b"age-encryption.org/";
 
 pub(super) fn is_standard_stream(path: &Path) -> bool {
     path.as_os_str() == "-"
 }
 
-/// Whether a file begins as a backup does, so that a mistyped name replaces no key or configuration.
+/// Returns whether the file starts like a backup. This keeps a mistyped name from overwriting a key or a config file.
 pub(super) fn is_encrypted(path: &Path) -> bool {
     let mut begins = [0; AGE_BEGINS.len()];
     path.is_file()
@@ -36,14 +36,14 @@ pub(super) fn is_encrypted(path: &Path) -> bool {
         && begins == *AGE_BEGINS
 }
 
-/// Who can open a backup.
+/// How a backup is encrypted.
 pub(super) enum Lock {
     Passphrase(String),
     Recipients(Vec<Box<dyn age::Recipient>>),
 }
 
 impl Lock {
-    /// Reads public keys of `age-keygen`, which makes X25519 or post-quantum ones by its release.
+    /// Parses public keys from `age-keygen`, which generates X25519 or post-quantum keys depending on its version.
     pub(super) fn recipients(keys: &[String]) -> Result<Self, Failure> {
         let mut classic = Vec::<Box<dyn age::Recipient>>::new();
         let mut hybrid = Vec::<Box<dyn age::Recipient>>::new();
@@ -53,7 +53,7 @@ impl Lock {
             } else if let Ok(key) = key.parse::<pq::Recipient>() {
                 hybrid.push(Box::new(key));
             } else {
-                // The text is not repeated, since it may be the private key.
+                // Do not echo the value, because it may be the private key.
                 return Err(Failure::usage(
                     "--recipient must be a whole public key of age-keygen, not one of SSH or a plugin",
                 )
@@ -77,7 +77,7 @@ pub(super) fn encrypt(document: &BackupDocument, lock: Lock) -> io::Result<Vec<u
     }
 }
 
-/// Files that are given by mistake: how each begins, what it is, and what to do.
+/// Files that users pass by mistake, as `(prefix, description, hint)`.
 const OTHER_FILES: [(&[u8], &str, &str); 3] = [
     (
         b"-----BEGIN AGE",
@@ -92,7 +92,7 @@ const OTHER_FILES: [(&[u8], &str, &str); 3] = [
     (b"{", "JSON, and a backup is read only in its encrypted form", "Name the file that postroad backup wrote"),
 ];
 
-/// Reads, decrypts and checks the whole of a backup.
+/// Reads, decrypts and validates a complete backup.
 pub(in crate::cli) fn open(
     path: &Path,
     passphrase_file: Option<&Path>,
@@ -101,7 +101,7 @@ pub(in crate::cli) fn open(
     decrypt(&read(path)?, &shown(path), passphrase_file, identity_file)
 }
 
-/// The same for a backup that has been read, whose key file may hold either a passphrase or an age key.
+/// Like [`open`], for a backup that is already in memory. The key file may contain a passphrase or an age key.
 pub(in crate::cli) fn open_with_key(
     bytes: &[u8],
     shown: &str,
@@ -119,7 +119,7 @@ fn shown(path: &Path) -> String {
 }
 
 pub(in crate::cli) fn read(path: &Path) -> Result<Vec<u8>, Failure> {
-    // After a change of user, a process may read the input that it has inherited, but not open it again.
+    // After switching users, a process can still read its inherited stdin, but may not be allowed to reopen it.
     let read_input = |mut bytes| io::stdin().take(BACKUP_BYTES_MAX as u64).read_to_end(&mut bytes).map(|_| bytes);
     let bytes = if is_standard_stream(path) {
         read_input(Vec::new())
@@ -161,7 +161,7 @@ fn decrypt(
     decode(&plain, shown)
 }
 
-/// Reads and checks the document of a backup that is decrypted.
+/// Parses and validates a decrypted backup.
 pub(in crate::cli) fn decode(plain: &[u8], shown: &str) -> Result<(BackupDocument, Backup), Failure> {
     let foreign = || damaged(shown, "is not a backup of Postroad");
     let document: BackupDocument = serde_json::from_slice(plain).map_err(|_| foreign())?;

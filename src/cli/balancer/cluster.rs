@@ -1,4 +1,4 @@
-//! `postroad balancer add|set|list|show|remove`: the balancers that nodes run for the cluster (DB-43).
+//! `postroad balancer add|set|list|show|remove`: manages the balancers that run on a cluster's nodes (DB-43).
 
 use clap::{Arg, Args};
 use postroad_api::{
@@ -55,7 +55,7 @@ impl arguments::Table for Set {
     }
 }
 
-/// The nodes that run a balancer, and its database nodes, for people.
+/// Formats the nodes that run a balancer, and its database nodes.
 fn nodes_and_databases(balancer: &Balancer) -> (String, String) {
     let options = present(balancer);
     (options.on.join(", "), databases(&options).join(", "))
@@ -96,7 +96,7 @@ impl Set {
     }
 }
 
-/// The state of a balancer on one of its nodes, in a few words.
+/// Summarizes a balancer's state on one node.
 fn state(node: &BalancerNode) -> String {
     match (node.runs, &node.primary, &node.error) {
         (None, ..) => "no report yet".to_owned(),

@@ -1,4 +1,4 @@
-//! `postroad balancer media`, and the check of its table.
+//! `postroad balancer media`, and validation of its media table.
 
 use std::{
     net::SocketAddr,
@@ -19,22 +19,22 @@ use serde_json::json;
 
 #[derive(Debug, Args)]
 pub(super) struct Media {
-    /// The media table, which lists media relays and pins. For a template: postroad balancer example --media
+    /// The media table, which lists media relays and pins. For a template, run: postroad balancer example --media
     #[arg(long, value_name = "FILE")]
     table: PathBuf,
     /// The address and UDP port for viewers and publishers
     #[arg(long, value_name = "ADDRESS")]
     listen: SocketAddr,
-    /// The certificate for clients, followed by its chain; reloaded when the file changes
+    /// The TLS certificate followed by its chain, reloaded when the file changes
     #[arg(long, value_name = "PEM")]
     certificate: PathBuf,
-    /// The certificate's private key; other users must not be able to read it
+    /// The certificate's private key, which must not be readable by other users
     #[arg(long, value_name = "PEM")]
     key: PathBuf,
     /// A loopback address for status and metrics, such as 127.0.0.1:9444 [default: none]
     #[arg(long, value_name = "ADDRESS", value_parser = loopback)]
     admin: Option<SocketAddr>,
-    /// The lowest level that is logged; debug shows why a client was not accepted
+    /// The log level; debug shows why a client was rejected
     #[arg(long, value_name = "LEVEL", env = "POSTROAD_LOG_LEVEL", default_value = "info")]
     #[arg(value_parser = ["error", "warn", "info", "debug", "trace"])]
     log_level: String,

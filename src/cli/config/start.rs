@@ -1,6 +1,7 @@
-//! Checks what a valid configuration refers to, as the start of a node would: its files, directories and ports.
+//! Checks the files, directories and ports that a valid configuration refers to, as a node does at startup.
 //!
-//! A finding is only a warning if it may differ for the running node, such as its user or the host's addresses.
+//! A problem is only a warning if it depends on something that may differ for the running node, such as its user or the
+//! host's addresses.
 
 use std::{
     env, fs,
@@ -24,10 +25,10 @@ use postroad_host::{
 use postroad_services::{alert::SystemAlertSender, balancer::configs::BalancerConfigs, health::dns, ingress, media};
 use postroad_trust::certificate_ends;
 
-/// Returns the warnings.
+/// Runs all checks and returns the warnings.
 ///
 /// # Errors
-/// The first failure, with the others in its message.
+/// Returns the first failure, with any other failures included in its message.
 pub(in crate::cli) fn check(loaded: &Loaded) -> Result<Vec<String>, Failure> {
     let config = &loaded.config;
     let mut warnings = relative_paths(loaded);
@@ -73,7 +74,7 @@ fn is_set(loaded: &Loaded, key: &str) -> bool {
     loaded.settings.iter().any(|setting| setting.key.path() == key && matches!(setting.origin, Origin::Set(_)))
 }
 
-/// Warns about relative paths in the file. They may work here, but a service starts in another directory.
+/// Warns about relative paths in the file. They may work here, but a service has a different working directory.
 fn relative_paths(loaded: &Loaded) -> Vec<String> {
     let in_file = loaded.settings.iter().filter(|setting| matches!(setting.origin, Origin::Set(Location::File { .. })));
     in_file
@@ -123,7 +124,7 @@ fn data_directory(loaded: &Loaded, warnings: &mut Vec<String>) -> Result<(), Fai
             Err(DiskError::OtherOwner { path, owner, user }.into())
         }
         Err(error @ (DiskError::OtherOwner { .. } | DiskError::System { .. })) => {
-            // A service has a user of its own, for whom systemd makes the default directory.
+            // A service runs as its own user, and systemd creates the default directory for that user.
             warnings.extend(
                 is_set(loaded, "node.data").then(|| format!("as this user, the node would not start: {error}")),
             );
@@ -138,7 +139,7 @@ fn api_socket(config: &Config, warnings: &mut Vec<String>) -> Result<(), Failure
     socket::refuse_foreign(path)?;
     let folder = path.parent().filter(|folder| !folder.as_os_str().is_empty() && !config.node.data.starts_with(folder));
     match folder.filter(|folder| folder.try_exists().is_ok_and(|exists| !exists)) {
-        // Directories there are made at each start.
+        // Directories under `/run` are created at every start.
         Some(folder) if folder.starts_with("/run") => {
             warnings
                 .push(format!("the node starts only once {}, the directory of api.socket, exists", folder.display()));
@@ -152,14 +153,14 @@ fn api_socket(config: &Config, warnings: &mut Vec<String>) -> Result<(), Failure
 
 fn ports(loaded: &Loaded, balancers: &[(String, SocketAddr)], warnings: &mut Vec<String>) -> Result<(), Failure> {
     let Config { listen, console, health, http, media, .. } = &loaded.config;
-    // Each with whether it is for TCP, and for UDP.
+    // `(key, address, uses TCP, uses UDP)`
     let all = [
         ("listen.relay", Some(listen.relay), true, true),
         ("listen.outbound", Some(listen.outbound), false, true),
         ("console.listen", console.serve.then_some(console.listen), true, false),
         ("health.dns_listen", health.dns_listen, true, true),
         ("http.listen", http.listen, true, false),
-        // The ingress has its own error for the very same address.
+        // The ingress reports its own error if both addresses are identical.
         ("http.listen_tls", http.listen_tls.filter(|_| http.listen_tls != http.listen), true, false),
         ("media.listen", media.listen, false, true),
     ];
@@ -174,7 +175,7 @@ fn ports(loaded: &Loaded, balancers: &[(String, SocketAddr)], warnings: &mut Vec
         for &(other_key, other, other_tcp, other_udp) in &used[..at] {
             if ((tcp && other_tcp) || (udp && other_udp)) && collide(address, other) {
                 let message = format!("{key} is {address} and {other_key} is {other}, so only one of them can listen");
-                // A default may be unused: only relays listen on listen.relay.
+                // A default address may be unused. For example, only relays listen on `listen.relay`.
                 if is_chosen(key) && is_chosen(other_key) {
                     return Err(Failure::failed("CONFIG_INVALID", message).hint("Give each its own port"));
                 }
@@ -190,8 +191,8 @@ fn is_foreign(mut address: SocketAddr) -> bool {
     UdpSocket::bind(address).is_err_and(|error| error.kind() == ErrorKind::AddrNotAvailable)
 }
 
-/// Whether two listeners would need the same port. IPv4 and IPv6 collide only through the IPv6 wildcard, which binds
-/// both.
+/// Returns whether two listeners conflict. IPv4 and IPv6 addresses conflict only through the IPv6 wildcard, which binds
+/// both families.
 fn collide(one: SocketAddr, other: SocketAddr) -> bool {
     let is_dual = |address: SocketAddr| address.is_ipv6() && address.ip().is_unspecified();
     let share_family = one.is_ipv4() == other.is_ipv4() || is_dual(one) || is_dual(other);

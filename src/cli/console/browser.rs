@@ -1,7 +1,8 @@
-//! Opens an address with a key in this machine's browser, without showing the key to other users.
+//! Opens a URL that contains a secret key in the local browser, without exposing the key to other users.
 //!
-//! Every user can read the arguments of a process, and a browser in a sandbox cannot read a private file. So the browser
-//! is sent to a port that redirects it, if the kernel says that the connection is this user's.
+//! Any user can read a process's arguments, and a sandboxed browser cannot read a private file. The browser is
+//! therefore sent to a local port, which redirects it to the URL only if the kernel reports that the connection belongs
+//! to the current user.
 
 use std::{
     io,
@@ -19,16 +20,16 @@ use tokio::{
 
 use super::sockets;
 
-/// How long a browser gets to start.
+/// How long to wait for the browser to start.
 const BROWSER_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// Browsers also open connections in advance, on which they send nothing.
+/// Browsers also open speculative connections and send nothing on them.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// More than the head of a browser's request has, with the cookies of other programs on loopback.
+/// Larger than a browser's request headers, including cookies set by other programs on loopback.
 const REQUEST_BYTES_MAX: u64 = 64 << 10;
 
-/// Returns once the browser has the address. Without a desktop, the address that is printed has to do.
+/// Returns once the browser has received the URL. Without a desktop, the user has to open the printed URL manually.
 pub(super) async fn open(url: &str) {
     let _ = timeout(BROWSER_TIMEOUT, launch(url)).await;
 }
@@ -37,7 +38,7 @@ async fn launch(url: &str) -> io::Result<()> {
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await?;
     let mut command = Command::new("xdg-open");
     command.arg(format!("http://{}", listener.local_addr()?));
-    // In a group of its own, a browser that this starts outlives a Ctrl-C.
+    // Use a separate process group, so that Ctrl-C does not kill a browser started here.
     let mut opener =
         command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null()).process_group(0).spawn()?;
     let has_failed = async { opener.wait().await.is_ok_and(|status| !status.success()) };
@@ -57,7 +58,7 @@ async fn redirect_once(listener: &TcpListener, url: &str) -> io::Result<()> {
     }
 }
 
-/// Returns whether the client got the address.
+/// Responds to one request, and returns whether the client received the URL.
 async fn answer(mut stream: TcpStream, url: &str) -> io::Result<bool> {
     let mut lines = BufReader::new((&mut stream).take(REQUEST_BYTES_MAX)).lines();
     let mut is_from_a_page = false;

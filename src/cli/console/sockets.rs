@@ -1,13 +1,13 @@
-//! Which user a TCP socket of this machine belongs to, by the kernel's tables.
+//! Finds the user who owns a local TCP socket, using the kernel's tables in `/proc/net`.
 
 use std::{fs, io, net::SocketAddrV4};
 
-/// A socket that its process has closed has another state, and shows root as its user.
+/// Only this state counts. A socket that its process has closed is in another state and is listed as owned by root.
 const ESTABLISHED: &str = "01";
 
 const LISTENING: &str = "0A";
 
-/// A row of a table. Its addresses are written as the kernel writes them.
+/// A row of a socket table. Addresses are in the kernel's format.
 struct Socket<'a> {
     local: &'a str,
     remote: &'a str,
@@ -27,7 +27,7 @@ fn written(address: SocketAddrV4) -> String {
     format!("{:08X}:{:04X}", u32::from_ne_bytes(address.ip().octets()), address.port())
 }
 
-/// The user of the socket that is connected `from` one address `to` another.
+/// Returns the owner of the socket with local address `from` and remote address `to`.
 pub(super) fn user_of_connection(from: SocketAddrV4, to: SocketAddrV4) -> io::Result<Option<u32>> {
     Ok(find_connection(&fs::read_to_string("/proc/net/tcp")?, from, to))
 }
@@ -40,9 +40,9 @@ fn find_connection(table: &str, from: SocketAddrV4, to: SocketAddrV4) -> Option<
     Some(socket.user)
 }
 
-/// The users who listen on a port, at any address.
+/// Returns the users who listen on `port`, on any address.
 pub(super) fn users_listening_on(port: u16) -> io::Result<Vec<u32>> {
-    // A kernel without IPv6 has no second table.
+    // The second table is missing if the kernel has no IPv6 support.
     let tables = fs::read_to_string("/proc/net/tcp")? + &fs::read_to_string("/proc/net/tcp6").unwrap_or_default();
     Ok(find_listeners(&tables, port))
 }

@@ -1,7 +1,8 @@
-//! `postroad console --web`: the console in this machine's browser, with the rights of this command line.
+//! `postroad console --web`: opens the console in the local browser, with the permissions of the CLI user.
 //!
-//! On a node's host, the command makes a key for the node's console, and ends. From afar it serves the console itself.
-//! A second port then passes each connection on through ssh to the node's own console, which has the metrics.
+//! On a node's host, the command creates a session key for the node's console and exits. On any other machine, it
+//! serves the console itself. A second port then tunnels each connection over SSH to the node's own console, which
+//! serves the metrics.
 
 use std::{
     ffi::OsString,
@@ -33,10 +34,10 @@ use tokio::{io::copy_bidirectional, net::TcpListener, sync::Semaphore};
 use super::{browser, sockets};
 use crate::cli::{Context, connect, context::route::Hosts};
 
-/// Each is an ssh process. A browser opens six, and more wait in the backlog.
+/// Each connection uses one SSH process. A browser opens six. Connections over the limit wait in the listen backlog.
 const CONNECTIONS_MAX: usize = 32;
 
-/// The longest name.
+/// The maximum length of a name.
 const NAME_LETTERS_MAX: usize = 63;
 
 fn failed(error: &io::Error) -> Failure {
@@ -70,7 +71,7 @@ fn open_own(context: &Context) -> Result<Output, Failure> {
     if context.global.json {
         return Ok(output);
     }
-    // First, since a browser may take long to start.
+    // Print the URL first, because the browser may be slow to start.
     print(&Ok(output), false);
     context.block_on(async {
         browser::open(&operator_url).await;
@@ -78,7 +79,8 @@ fn open_own(context: &Context) -> Result<Output, Failure> {
     })
 }
 
-/// A node runs without its console if another user has taken the port. That user's page must not get a key.
+/// Fails if another user listens on the console's port. The node then runs without a console, and the key must not be
+/// sent to that user's page.
 fn refuse_foreign_listener(address: SocketAddr, data: &Path) -> Result<(), Failure> {
     let node_user = fs::metadata(data).map_err(|error| failed(&error))?.uid();
     let users = sockets::users_listening_on(address.port()).map_err(|error| failed(&error))?;
@@ -128,14 +130,14 @@ async fn serve_from_afar(context: &Context, hosts: &Hosts) -> Result<Output, Fai
     ended.map(|()| Output::default()).map_err(|error| failed(&error))
 }
 
-/// A free port on loopback, and its address for a browser.
+/// Binds a free loopback port, and returns the listener and its URL.
 async fn listen(scheme: &str) -> Result<(TcpListener, String), Failure> {
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.map_err(|error| failed(&error))?;
     let address = listener.local_addr().map_err(|error| failed(&error))?;
     Ok((listener, format!("{scheme}://{address}")))
 }
 
-/// The flags by which a command reaches these hosts, even after the user has made another context the current one.
+/// Returns the flags that pin a command to these hosts, even if the user later switches the current context.
 fn flags_for(hosts: &Hosts) -> Vec<OsString> {
     let mut flags = vec![format!("--context={}", hosts.context).into()];
     if let Some((node, _)) = &hosts.named {
@@ -144,7 +146,7 @@ fn flags_for(hosts: &Hosts) -> Vec<OsString> {
     flags
 }
 
-/// The node checks hosts, origins and tokens of these connections as it does for its own host.
+/// Tunnels connections to the node's console. The node checks their host, origin and token as for local connections.
 async fn pass_on(listener: TcpListener, remote: Arc<Remote>, style: Style) -> io::Result<()> {
     let places = Arc::new(Semaphore::new(CONNECTIONS_MAX));
     loop {
@@ -154,7 +156,7 @@ async fn pass_on(listener: TcpListener, remote: Arc<Remote>, style: Style) -> io
         tokio::spawn(async move {
             let _place = place;
             match remote.connect().await {
-                // Browsers close their connections as they like.
+                // Ignore errors, because browsers close connections at any time.
                 Ok((mut console, _login)) => drop(copy_bidirectional(&mut browser, &mut console).await),
                 Err(failure) => ProgressOutput::new(style, true).line(format!("warning: {failure}")),
             }
@@ -162,7 +164,7 @@ async fn pass_on(listener: TcpListener, remote: Arc<Remote>, style: Style) -> io
     }
 }
 
-/// A login as a name for the audit, which allows fewer letters.
+/// Converts a login name to a name for the audit log, which allows fewer characters.
 fn operator_name(login: &str) -> Name {
     let letters = login.chars().take(NAME_LETTERS_MAX);
     let name: String =

@@ -1,4 +1,4 @@
-//! Where a command's requests go: to the node on this host, or over ssh to the hosts of a context.
+//! Decides where a command sends its requests: to the local node, or over SSH to the hosts of a context.
 
 use std::{env, fs, io::ErrorKind, os::unix::fs::FileTypeExt as _, path::Path};
 
@@ -11,17 +11,17 @@ use crate::{
     cli::contexts::saved::{self, Saved},
 };
 
-/// The context that means this host's node.
+/// The reserved context name for the local node.
 pub(crate) const THIS_HOST: &str = "localhost";
 
-/// What a command line and its environment say, apart from `--node`.
+/// The routing options from the command line and the environment, except `--node`.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Wish {
-    /// `--context`, or its variable.
+    /// The value of `--context` or `POSTROAD_CONTEXT`.
     pub(crate) context: Option<String>,
     /// Whether `--data` or `--config` is on the command line.
     pub(crate) has_local_flag: bool,
-    /// The node that the command's own arguments name as its host.
+    /// The node that the command's own arguments select as its host.
     pub(crate) host: Option<String>,
 }
 
@@ -34,19 +34,19 @@ pub(crate) enum Route {
 /// The hosts of a context.
 #[derive(Debug)]
 pub(crate) struct Hosts {
-    /// The value of `--context` that leads to them. It is empty for hosts that a command has chosen by itself.
+    /// The `--context` value that selects these hosts. Empty if the command chose the hosts itself.
     pub(crate) context: String,
-    /// Nothing for a list of targets.
+    /// `None` for a plain list of targets.
     pub(crate) saved: Option<Saved>,
     all: Vec<Target>,
-    /// The one host that was named, by that word.
+    /// The host that the user selected, and the name that was used for it.
     pub(crate) named: Option<(String, Target)>,
-    /// It asks only the named host, if there is one.
+    /// Contacts only the selected host, if there is one.
     pub(crate) client: Client,
 }
 
 impl Hosts {
-    /// The target of a node's name, or the one that is written so.
+    /// Looks up a target by node name, by its exact text, or by host name.
     fn target_of(&self, word: &str) -> Option<Target> {
         let mut hosts = self.saved.iter().flat_map(|saved| &saved.hosts);
         let by_node = hosts.find(|host| host.node.as_str() == word).map(|host| &host.target);
@@ -59,7 +59,7 @@ impl Hosts {
         by_node.or_else(by_text).or_else(by_host).cloned()
     }
 
-    /// What `--node` may be.
+    /// Returns the valid values of `--node`.
     pub(crate) fn names(&self) -> Vec<String> {
         match &self.saved {
             Some(saved) => saved.hosts.iter().map(|host| host.node.to_string()).collect(),
@@ -67,7 +67,7 @@ impl Hosts {
         }
     }
 
-    /// The targets that requests may go to, in order.
+    /// Returns the targets to try, in order.
     pub(crate) fn targets(&self) -> Vec<Target> {
         self.named.as_ref().map_or_else(|| self.all.clone(), |(_, target)| vec![target.clone()])
     }
@@ -80,9 +80,9 @@ impl Hosts {
         Self { context: context.to_owned(), saved, client, all, named: None }
     }
 
-    /// The hosts of a saved context, or of a list of targets.
+    /// Resolves the name of a saved context, or parses a list of targets.
     fn of(text: &str) -> Result<Self, Failure> {
-        // A mistyped name must not be taken for a host.
+        // Require punctuation, so that a mistyped context name is not treated as a host.
         if text.contains(['@', ',', '.', ':']) {
             let targets = text.split(',').map(|target| target.trim().parse()).collect::<Result<_, _>>()?;
             return Ok(Self::new(text, None, targets));
@@ -112,7 +112,7 @@ impl Hosts {
 }
 
 impl Route {
-    /// `node` is the value of `--node`.
+    /// Resolves the route. `node` is the value of `--node`.
     pub(super) fn find(wish: &Wish, node: Option<&Path>) -> Result<Self, Failure> {
         let word = node.map(|node| node.to_string_lossy().into_owned());
         let hosts = match wish.context.as_deref().map(str::trim) {
@@ -148,13 +148,13 @@ impl Route {
     }
 }
 
-/// Whether a value of `--node` is a node's name, and not the path of a socket.
+/// Returns whether a `--node` value is a node name rather than a socket path.
 pub(crate) fn is_name(node: &Path) -> bool {
     let is_socket = fs::metadata(node).is_ok_and(|found| found.file_type().is_socket());
     !is_socket && node.to_str().is_some_and(|word| word.parse::<Name>().is_ok())
 }
 
-/// Whether this user has a node on this host, even a stopped one, or variables that say where one is to be.
+/// Returns whether this user has a local node, even a stopped one, or environment variables that point to one.
 pub(crate) fn has_own_node() -> bool {
     let variables = ["POSTROAD_CONFIG", "POSTROAD_NODE_DATA", "POSTROAD_API_SOCKET"];
     if variables.into_iter().any(|name| env::var_os(name).is_some_and(|value| !value.is_empty())) {
@@ -168,7 +168,7 @@ pub(crate) fn has_own_node() -> bool {
             };
             has_data || config.api.socket.exists()
         }
-        // The command reports a configuration that is wrong.
+        // An invalid configuration counts as a local node, so that the command reports the error.
         Err(failure) => failure.code != "NO_DATA_DIRECTORY",
     }
 }

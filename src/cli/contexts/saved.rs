@@ -1,4 +1,4 @@
-//! Saved contexts: a file for each cluster in the user's configuration directory, and one that names the current.
+//! Stores contexts in the user's configuration directory: one file per cluster, and one for the current context's name.
 
 use std::{
     env,
@@ -12,22 +12,22 @@ use postroad_cluster::{id::Name, printable::some};
 use postroad_host::{input, output::errors::Failure};
 use toml_edit::{ArrayOfTables, DocumentMut, Item, Table, value};
 
-/// A context of the largest cluster has a tenth of this.
+/// Ten times the size of a context for the largest supported cluster.
 const BYTES_MAX: u64 = 1 << 20;
 
 /// The file with the name of the current context.
 const CURRENT: &str = "current";
 
-/// The extension of the file that names the host to try first.
+/// The extension of the file that records which host to try first.
 const MEMORY: &str = "last";
 
-/// How the operator's machine reaches one cluster.
+/// The connection details for one cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Saved {
     pub(crate) name: Name,
-    /// In the order in which they are tried.
+    /// The hosts, in the order to try them.
     pub(crate) hosts: Vec<Host>,
-    /// The authority's file, if this machine has it.
+    /// The path of the authority file, if it is on this machine.
     pub(crate) authority: Option<PathBuf>,
 }
 
@@ -40,7 +40,7 @@ pub(crate) struct Host {
 }
 
 impl Saved {
-    /// The context of this name, if there is one.
+    /// Reads the context with this name, if it exists.
     pub(crate) fn read(name: &Name) -> Result<Option<Self>, Failure> {
         let Ok(path) = file(name) else { return Ok(None) };
         let Some(text) = read_if_there(&path)? else { return Ok(None) };
@@ -69,7 +69,7 @@ impl Saved {
         Ok(Self { name: name.clone(), hosts, authority: authority.transpose()?.map(PathBuf::from) })
     }
 
-    /// Writes the context, in place of one with the same name.
+    /// Saves the context, replacing any context with the same name.
     pub(crate) fn save(&self) -> Result<(), Failure> {
         let path = file(&self.name)?;
         let mut document = DocumentMut::new();
@@ -88,12 +88,12 @@ impl Saved {
         write(&path, &document.to_string())
     }
 
-    /// Makes it the context of commands that name none.
+    /// Makes this the current context.
     pub(crate) fn make_current(&self) -> Result<(), Failure> {
         write(&directory()?.join(CURRENT), &format!("{}\n", self.name))
     }
 
-    /// Where commands note which of the hosts they have chosen.
+    /// Returns the file in which commands record the host that they chose.
     pub(crate) fn memory_file(&self) -> Option<PathBuf> {
         Some(file(&self.name).ok()?.with_extension(MEMORY))
     }
@@ -103,11 +103,11 @@ impl Saved {
     }
 }
 
-/// The names of all contexts, in order.
+/// Returns the sorted names of all contexts.
 pub(crate) fn names() -> Result<Vec<Name>, Failure> {
     let Ok(directory) = directory() else { return Ok(Vec::new()) };
     let entries = match fs::read_dir(&directory) {
-        // A service's user often has no home, and sudo may leave that of another user.
+        // A service user often has no home directory, and sudo may keep another user's `HOME`.
         Err(error) if is_absent(&error) || error.kind() == ErrorKind::PermissionDenied => return Ok(Vec::new()),
         entries => entries.map_err(|error| unreadable(&directory, &error.to_string()))?,
     };
@@ -117,7 +117,7 @@ pub(crate) fn names() -> Result<Vec<Name>, Failure> {
     Ok(names)
 }
 
-/// The context that was chosen last, even if it was removed since; else the only one.
+/// Returns the most recently selected context, even if it has been removed. Falls back to the only context.
 pub(crate) fn current() -> Result<Option<Name>, Failure> {
     let names = names()?;
     if names.is_empty() {
@@ -127,12 +127,12 @@ pub(crate) fn current() -> Result<Option<Name>, Failure> {
     Ok(chosen.or_else(|| names.first().filter(|_| names.len() == 1).cloned()))
 }
 
-/// The context for a command that names none.
+/// Returns the context to use when a command does not specify one.
 pub(crate) fn chosen() -> Result<Name, Failure> {
     current()?.ok_or_else(|| absent("there are several contexts, and none is the current one".to_owned()))
 }
 
-/// The context of this name, which must exist.
+/// Reads the context with this name, and fails if it does not exist.
 pub(crate) fn named(text: &str) -> Result<Saved, Failure> {
     let found = text.parse().ok().map(|name| Saved::read(&name)).transpose()?.flatten();
     found.ok_or_else(|| absent(format!("there is no context {text:?}")))
@@ -147,16 +147,16 @@ fn absent(message: String) -> Failure {
     })
 }
 
-/// Removes a context's file. If it was the current one, no other takes its place, since the next command would then
-/// change another cluster.
+/// Deletes a context's file. If it was current, no other context becomes current, because the next command would then
+/// change a different cluster.
 pub(crate) fn remove(name: &Name) -> Result<(), Failure> {
     let path = file(name)?;
-    // A context that was never used has no such file.
+    // This file is missing if the context was never used.
     let _ = fs::remove_file(path.with_extension(MEMORY));
     fs::remove_file(&path).map_err(|error| unwritable(&path, &error))
 }
 
-/// Where contexts are kept.
+/// Returns the directory in which contexts are stored.
 pub(crate) fn directory() -> Result<PathBuf, Failure> {
     let variable = |name: &str| env::var_os(name).map(PathBuf::from).filter(|path| path.is_absolute());
     let above = variable("XDG_CONFIG_HOME").or_else(|| Some(variable("HOME")?.join(".config")));
@@ -180,7 +180,7 @@ fn read_if_there(path: &Path) -> Result<Option<String>, Failure> {
     }
 }
 
-/// A reader finds the old content or the new, also after a crash.
+/// Replaces the file atomically. Readers see either the old or the new content, even after a crash.
 fn write(path: &Path, text: &str) -> Result<(), Failure> {
     let aside = path.with_extension(format!("{}.new", std::process::id()));
     let written = fs::create_dir_all(directory()?).and_then(|()| {

@@ -1,4 +1,4 @@
-//! Reads and replaces a login's files of authorized keys, by running `files.sh` on its host.
+//! Reads and replaces an SSH user's `authorized_keys` files by running `files.sh` on the host.
 
 use std::{io, process::Stdio, time::Duration};
 
@@ -8,17 +8,17 @@ use postroad_cluster::printable::shell_word;
 use postroad_host::output::errors::Failure;
 use tokio::{io::AsyncWriteExt as _, process::Command, time::timeout};
 
-/// ssh may ask for a passphrase, for which sshd waits this long. It notices a dead host itself, and much sooner.
+/// As long as sshd waits for a login, because SSH may prompt for a passphrase. SSH detects a dead host much sooner.
 const HOST_TIMEOUT: Duration = Duration::from_mins(2);
 
-/// The lines around the script's output. What lies outside them is from the login's scripts.
+/// Markers around the script's output. Anything outside them comes from login scripts.
 const BEGINS: &str = "\npostroad-begins\n";
 const ENDS: &str = "postroad-ends\n";
 
-/// A file in `~/.ssh`. One that is missing has no content.
+/// A file in `~/.ssh`. A missing file has empty content.
 pub(super) struct KeyFile {
     name: String,
-    /// The checksum by which the host notices that something else has changed the file since.
+    /// A checksum, which the host uses to detect changes made after the file was read.
     version: String,
     pub(super) content: Vec<u8>,
 }
@@ -32,7 +32,7 @@ impl KeyFile {
     }
 }
 
-/// `authorized_keys`, and then `authorized_keys2` if the login has one.
+/// Reads `authorized_keys`, followed by `authorized_keys2` if it exists.
 pub(super) fn read(target: &Target) -> Result<Vec<KeyFile>, Failure> {
     let output = run(target, &["read"], &[])?;
     let files: Option<Vec<KeyFile>> = output.lines().map(KeyFile::parse).collect();
@@ -42,13 +42,13 @@ pub(super) fn read(target: &Target) -> Result<Vec<KeyFile>, Failure> {
     }
 }
 
-/// Replaces a file in one step, unless it has changed since it was read.
+/// Replaces a file atomically, unless it has changed since it was read.
 pub(super) fn write(target: &Target, file: &KeyFile, content: &[u8]) -> Result<(), Failure> {
     let size = content.len().to_string();
     run(target, &["write", file.name.as_str(), file.version.as_str(), size.as_str()], content).map(drop)
 }
 
-/// Runs a step of the script, and returns what it has printed.
+/// Runs one step of the script and returns its output.
 fn run(target: &Target, step: &[&str], input: &[u8]) -> Result<String, Failure> {
     let mut words = vec!["sh", "-c", include_str!("files.sh"), "sh"];
     words.extend_from_slice(step);
@@ -74,14 +74,14 @@ fn run(target: &Target, step: &[&str], input: &[u8]) -> Result<String, Failure> 
     }
 }
 
-/// Runs a command with this input. Dropping the future ends the command.
+/// Runs a command with `input` on stdin. Dropping the future kills the command.
 async fn feed(mut command: Command, input: &[u8]) -> io::Result<std::process::Output> {
     command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).kill_on_drop(true);
     let mut child = command.spawn()?;
     let stdin = child.stdin.take();
     let send = async move {
         if let Some(mut stdin) = stdin {
-            // A command that stops reading says why.
+            // Ignore write errors. A command that stops reading reports its own error.
             let _ = stdin.write_all(input).await;
         }
     };

@@ -1,21 +1,21 @@
 # shellcheck shell=sh
-# Reads or replaces the files of authorized keys of the user who has logged in, for `postroad deploy-key`.
+# Reads or replaces the logged-in user's authorized_keys files, for `postroad deploy-key`.
 #   read                    prints "NAME VERSION BASE64" for each file that sshd reads by default
 #   write NAME VERSION SIZE replaces that version of a file with the input
 set -eu
 PATH=$PATH:/usr/sbin:/usr/bin:/sbin:/bin
 umask 077
-# A step that has begun is finished, even if nobody listens any more.
+# Always finish a step once it has started, even if the connection is lost.
 trap '' HUP INT PIPE
 new=
 trap 'rm -f "$new"' EXIT
 
 fail() { echo "$*" >&2; exit 1; }
 
-# The file behind a name, so that a symbolic link stays one.
+# Resolves symbolic links, so that a link is preserved and its target is replaced.
 resolve() {
     path=$HOME/.ssh/$1
-    # Its disk may be unmounted, and bring the key back later.
+    # The target may be on an unmounted disk, which would bring the key back later.
     if [ -L "$path" ] && [ ! -e "$path" ]; then fail "the symbolic link $path leads nowhere"; fi
     readlink -f "$path" || fail "cannot follow the path $path"
 }
@@ -29,7 +29,7 @@ version() {
     fi
 }
 
-# The version is taken first, so that a change between the two readings stops the later write.
+# Read the version before the content, so that a change in between makes the later write fail.
 show() {
     seen=$(version "$2")
     content=
@@ -38,7 +38,7 @@ show() {
 }
 
 read_files() {
-    # In a directory that cannot be searched, a file would seem to be missing.
+    # Without search permission on the directory, the file would appear to be missing.
     [ -x "$HOME" ] || fail "cannot look into $HOME"
     if [ ! -e "$HOME/.ssh" ] && [ ! -L "$HOME/.ssh" ]; then
         echo "authorized_keys none "
@@ -56,7 +56,7 @@ read_files() {
 write_file() {
     if [ ! -d "$HOME/.ssh" ]; then
         mkdir "$HOME/.ssh"
-        # Under SELinux, sshd reads only what has the label for keys.
+        # Under SELinux, sshd only reads files that have the label for SSH keys.
         if command -v restorecon >/dev/null; then restorecon "$HOME/.ssh" || true; fi
     fi
     file=$(resolve "$1")
@@ -66,29 +66,29 @@ write_file() {
     if [ -e "$file" ]; then
         [ -f "$file" ] || fail "$file is not a regular file"
         mode=$(stat -c %a "$file")
-        # The copy brings the owner, the access list and the label. Without the right to keep an owner, cp is silent.
+        # Copying preserves the owner, ACL and label. cp does not report it if it cannot preserve the owner.
         cp -a "$file" "$new"
         [ "$(stat -c %u:%g "$new")" = "$(stat -c %u:%g "$file")" ] || fail "this login cannot keep the owner of $file"
         chmod u+w "$new"
     fi
     cat >"$new"
-    # A lost connection looks like the end of the input, so the size tells them apart.
+    # A lost connection looks like EOF, so check the size.
     [ "$(wc -c <"$new")" -eq "$3" ] || fail "the new content arrived incomplete"
     chmod "$mode" "$new"
     sync "$new" 2>/dev/null || sync
 
-    # Two of these commands take turns. Each holds the lock for a moment, and some file systems have no locks.
+    # Serialize concurrent writes. The lock is best effort: it is held briefly, and some file systems have no locks.
     exec 9<"$directory"
     flock -w 10 9 2>/dev/null || true
-    # Hosts that share a home directory get the same change, and the first one has made it.
+    # If hosts share a home directory, another host may already have made the same change.
     if [ "$(version "$file")" = "$(version "$new")" ]; then return; fi
     [ "$(version "$file")" = "$2" ] || fail "something else has just changed $file"
     mv -f "$new" "$file"
-    # A revoked key must not return after a power cut.
+    # A revoked key must not come back after a power failure.
     sync "$directory" 2>/dev/null || sync
 }
 
-# A login's scripts may have printed half a line.
+# Start with a newline, because a login script may have printed an unterminated line.
 printf '\npostroad-begins\n'
 case $1 in
 read) read_files ;;

@@ -15,7 +15,7 @@ use crate::cli::Context;
 
 const MAKE_A_KEY: &str = "Make a key only for deploys: ssh-keygen -t ed25519 -N '' -f ci";
 
-/// Installs the key with a grant, or revokes it if there is none.
+/// Installs the key with `grant`, or revokes it if `grant` is `None`.
 pub(super) fn apply(context: &Context, key: &str, grant: Option<&Grant<'_>>) -> Result<Report, Failure> {
     let targets = targets(context)?;
     let saved = context.saved()?;
@@ -26,8 +26,8 @@ pub(super) fn apply(context: &Context, key: &str, grant: Option<&Grant<'_>>) -> 
         return Err(Failure::refused("NOT_ALLOWED", message).hint(MAKE_A_KEY));
     }
 
-    // Hosts are asked one after another, since ssh may ask a question for each. All are read before any is changed,
-    // because a key with which somebody logs in to one host must be limited on none.
+    // Contact hosts sequentially, because SSH may prompt for each. Read all hosts before changing any, because a key
+    // that someone uses to log in to one host must not be restricted on any host.
     let readings: Vec<Result<Vec<KeyFile>, Failure>> = targets.iter().map(files::read).collect();
     let is_refused = grant.is_some() && readings.iter().flatten().any(|files| is_ordinary_key(files, key));
 
@@ -45,7 +45,7 @@ pub(super) fn apply(context: &Context, key: &str, grant: Option<&Grant<'_>>) -> 
         }
         let result = match reading {
             Err(failure) => Err(failure),
-            // Even a line as a deploy key stays then. sshd takes the first line, so the ordinary one would take over.
+            // Keep even the key's deploy line. sshd uses the first match, so the unrestricted line would take over.
             Ok(files) if is_ordinary_key(&files, key) => Err(ordinary_key(grant.is_some())),
             Ok(_) if is_refused => Ok(Outcome::Skipped),
             Ok(files) => edit(&target, &files, key, grant),
@@ -93,7 +93,7 @@ fn ordinary_key(is_install: bool) -> Failure {
     }
 }
 
-/// Changes the files of one login. Only the first file gets a new line, since not every sshd reads the second.
+/// Updates one user's files. A new line is only added to the first file, because not every sshd reads the second.
 fn edit(target: &Target, files: &[KeyFile], key: &str, grant: Option<&Grant<'_>>) -> Result<Outcome, Failure> {
     let mut had_key = false;
     let mut has_changed = false;
@@ -118,13 +118,13 @@ fn edit(target: &Target, files: &[KeyFile], key: &str, grant: Option<&Grant<'_>>
     })
 }
 
-/// The name of a host's node, which a list of targets does not tell.
+/// Asks a host for its node name, which a plain list of targets does not include.
 fn ask_name(context: &Context, target: &Target) -> Option<Name> {
     let (status, _) = context.through(vec![target.clone()]).call(endpoint::STATUS_SHOW.request()).ok()?;
     Some(status.node.name)
 }
 
-/// The names of the control nodes that are none of these hosts.
+/// Returns the names of the control nodes that are not among `hosts`.
 fn controls_without_login(
     context: &Context,
     hosts: &[HostReport],

@@ -1,25 +1,25 @@
-//! Finds and changes a key's lines in the content of `authorized_keys`. All other lines keep their bytes.
+//! Finds and edits a key's lines in `authorized_keys`. All other lines are preserved byte for byte.
 
 use postroad_cluster::id::Name;
 
 use super::shared::SharedKey;
 
-/// What sshd takes for the end of a field.
+/// The characters that sshd treats as field separators.
 const BLANKS: [char; 2] = [' ', '\t'];
 
-/// What a deploy key may do, and what the audit calls it.
+/// A deploy key's permissions, and its name in the audit log.
 pub(super) struct Grant<'a> {
     pub(super) name: &'a Name,
     pub(super) workloads: &'a [Name],
 }
 
 impl Grant<'_> {
-    /// The line for a key, which is given as its type and its bytes.
+    /// Builds the line for `key`, which consists of the key type and the base64 data.
     pub(super) fn line(&self, key: &str) -> String {
         self.line_after(key, &[])
     }
 
-    /// The line that replaces one with the `earlier` options. Those stay, since dropping `from` would widen access.
+    /// Builds a replacement line that keeps the `earlier` options, because dropping `from` would widen access.
     fn line_after(&self, key: &str, earlier: &[&str]) -> String {
         let name = self.name;
         let flags = self.workloads.iter().map(Name::as_str).collect::<Vec<_>>().join(" --workload ");
@@ -36,14 +36,14 @@ impl Grant<'_> {
     }
 }
 
-/// What the lines of a file are to one key.
+/// How a key appears in a file.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Found {
-    /// Whether a line makes it a deploy key.
+    /// Whether a line authorizes the key as a deploy key.
     pub(super) is_deploy_key: bool,
-    /// Whether a line lets it in for anything else. Somebody may depend on that line to log in.
+    /// Whether a line authorizes the key for anything else. Someone may rely on that line to log in.
     pub(super) is_ordinary_key: bool,
-    /// Whether a line is for another key.
+    /// Whether the file contains other keys.
     pub(super) has_other_keys: bool,
 }
 
@@ -59,8 +59,8 @@ pub(super) fn find(content: &[u8], key: &str) -> Found {
     found
 }
 
-/// The content with the grant in place of the key's first line as a deploy key, and without its further ones. Without a
-/// grant, all of them go.
+/// Replaces the key's first deploy line with `grant` and removes its other deploy lines. If `grant` is `None`, removes
+/// all of them.
 pub(super) fn replace(content: &[u8], key: &str, mut grant: Option<&Grant<'_>>) -> Vec<u8> {
     let mut replaced = Vec::new();
     for bytes in content.split_inclusive(|byte| *byte == b'\n') {
@@ -77,7 +77,7 @@ pub(super) fn replace(content: &[u8], key: &str, mut grant: Option<&Grant<'_>>) 
     replaced
 }
 
-/// The content with a further line. Without a line end before it, it would become the comment of the last key.
+/// Appends a line. A missing final newline is added first, or the line would become part of the last key's comment.
 pub(super) fn append(content: &[u8], line: &str) -> Vec<u8> {
     let mut appended = content.to_vec();
     if !content.is_empty() && !content.ends_with(b"\n") {
@@ -88,8 +88,8 @@ pub(super) fn append(content: &[u8], line: &str) -> Vec<u8> {
     appended
 }
 
-/// The lines that make a deploy key, written anew. One with any other command or option is left out, because it could
-/// let its key do more.
+/// Returns the deploy keys in a file, with regenerated lines. Lines with any other command or option are skipped,
+/// because they could grant more access.
 pub(super) fn deploy_keys(content: &[u8]) -> Vec<SharedKey> {
     String::from_utf8_lossy(content).lines().filter(|line| !is_comment(line)).filter_map(deploy_key).collect()
 }
@@ -120,12 +120,13 @@ fn is_deploy_command(option: &str) -> bool {
     name.eq_ignore_ascii_case("command") && value.contains("postroad connect ") && value.contains(" --key")
 }
 
-/// The options of a line, if sshd takes it for this key. A key that stands in another key's comment does not count.
+/// Returns a line's options if sshd would match the line to this key. A key inside another key's comment does not
+/// count.
 fn options_for<'a>(line: &'a str, key: &str) -> Option<Vec<&'a str>> {
     if is_comment(line) {
         return None;
     }
-    // Only the bytes are compared, since sshd knows several names for the type of an RSA key.
+    // Compare only the key data, because sshd accepts several type names for an RSA key.
     let (_, encoded) = key.split_once(' ')?;
     let begins_with_key = |text: &str| text.split_ascii_whitespace().nth(1) == Some(encoded);
     let line = line.trim_start_matches(BLANKS);
@@ -136,7 +137,7 @@ fn options_for<'a>(line: &'a str, key: &str) -> Option<Vec<&'a str>> {
     begins_with_key(rest).then_some(options)
 }
 
-/// The options with which a line begins, and the rest. Commas and blanks within quotes belong to their option.
+/// Splits a line into its leading options and the rest. Quoted commas and whitespace are part of their option.
 fn split_options(line: &str) -> Option<(Vec<&str>, &str)> {
     let mut options = Vec::new();
     let mut start = 0;
@@ -161,7 +162,7 @@ mod tests {
 
     const KEY: &str = "ssh-ed25519 Q0k=";
 
-    /// The text with a key, and the commands of an old and a new grant, in place of their short forms.
+    /// Expands the placeholders for the key and for the commands of an old and a new grant.
     fn spelled(text: &str) -> String {
         text.replace("<key>", KEY)
             .replace("<old>", "command=\"postroad connect --key ci --workload blog\"")
@@ -181,7 +182,7 @@ mod tests {
             ("restrict,<old> <key>\n<key>", true, true, false),
             ("restrict,<old> <key>more", false, false, true),
             ("restrict,command=\"open <key>", false, false, true),
-            // This is what `cat >>` makes of a file without a final line end.
+            // The result of `cat >>` on a file that has no final newline.
             ("ssh-ed25519 T1A= ann@laptoprestrict,<old> <key> ci\n", false, false, true),
         ] {
             let expected = Found { is_deploy_key, is_ordinary_key, has_other_keys };

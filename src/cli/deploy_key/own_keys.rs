@@ -1,7 +1,7 @@
-//! The keys with which this machine logs in.
+//! Detects the keys that this machine uses to log in.
 //!
-//! A host may admit such a key by a certificate or a directory service, so that `authorized_keys` does not show it. A
-//! line there would still limit it, and lock the operator out.
+//! A host may accept such a key through a certificate or a directory service, so it may be absent from
+//! `authorized_keys`. Adding a line there would still restrict the key and lock the operator out.
 
 use std::{
     path::Path,
@@ -13,9 +13,9 @@ use postroad_host::input;
 
 use super::public_key;
 
-/// Whether ssh's configuration or its defaults name this key for the target. Keys that only an agent has are not seen.
+/// Returns whether the SSH configuration or its defaults use this key for the target. Agent-only keys are not detected.
 pub(super) fn is_offered_to(target: &Target, key: &str) -> bool {
-    // If ssh cannot say, it cannot log in either, and that failure is reported.
+    // If `ssh` cannot run here, the login fails too, and that error is reported instead.
     let Ok(output) = Command::new("ssh").args(["-G", "--", target.as_str()]).stdin(Stdio::null()).output() else {
         return false;
     };
@@ -24,7 +24,7 @@ pub(super) fn is_offered_to(target: &Target, key: &str) -> bool {
     identities.any(|identity| public_half(identity).as_deref() == Some(key))
 }
 
-/// The public key of an identity. With an agent, the configuration may name the public file itself.
+/// Reads an identity's public key. With an agent, the configuration may point to the `.pub` file itself.
 fn public_half(identity: &str) -> Option<String> {
     let file = format!("{}.pub", identity.strip_suffix(".pub").unwrap_or(identity));
     let path = input::expand_home(Path::new(&file)).ok()?;

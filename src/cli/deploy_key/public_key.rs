@@ -1,14 +1,14 @@
-//! Reads the public half of an ssh key from its file.
+//! Reads an SSH public key from a file.
 
 use std::{fmt::Display, path::Path};
 
 use data_encoding::BASE64;
 use postroad_host::{input, output::errors::Failure};
 
-/// More than the longest public key.
+/// Larger than any public key.
 const FILE_BYTES_MAX: u64 = 64 << 10;
 
-/// The type and the bytes of the key in a file, with a space between them.
+/// Returns the key type and the base64 data, separated by a space.
 pub(super) fn read(file: &Path) -> Result<String, Failure> {
     let invalid = |why: &dyn Display| {
         Failure::usage(format!("{} is not the public half of an ssh key: {why}", file.display()))
@@ -18,7 +18,7 @@ pub(super) fn read(file: &Path) -> Result<String, Failure> {
     parse(&text).map_err(|why| invalid(&why))
 }
 
-/// The type and the bytes of the one key in a file, without its comment.
+/// Extracts the type and data of the file's only key, dropping its comment.
 fn parse(text: &str) -> Result<String, &'static str> {
     if text.contains("PRIVATE KEY") {
         return Err("it is the private half");
@@ -28,7 +28,7 @@ fn parse(text: &str) -> Result<String, &'static str> {
     let [line] = lines[..] else { return Err("it must have one line with a key") };
     let mut words = line.split_whitespace();
     let (kind, encoded) = words.next().zip(words.next()).ok_or("it has only one word")?;
-    // The bytes begin with the length and the name of their type (RFC 4253, 6.6).
+    // The key data starts with the length-prefixed name of its type (RFC 4253, 6.6).
     let named = [&(kind.len() as u32).to_be_bytes(), kind.as_bytes()].concat();
     let is_plain = kind.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-@.".contains(&byte));
     match BASE64.decode(encoded.as_bytes()) {

@@ -1,11 +1,11 @@
-//! What an installation or a revocation has done on each host, for people and for scripts.
+//! Reports the per-host result of installing or revoking a key, as text and as JSON.
 
 use postroad_client::ssh::Target;
 use postroad_cluster::{id::Name, refusal::Kind};
 use postroad_host::output::{errors::Failure, result::Output};
 use serde_json::{Value, json};
 
-/// What has become of the key on a host.
+/// What happened to the key on one host.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Outcome {
     Installed,
@@ -17,7 +17,7 @@ pub(super) enum Outcome {
 }
 
 impl Outcome {
-    /// The word for scripts, and the text for people.
+    /// Returns the JSON value and the human-readable text.
     const fn words(self) -> (&'static str, &'static str) {
         match self {
             Self::Installed => ("installed", "the key is installed"),
@@ -53,7 +53,7 @@ impl HostReport {
 
 pub(super) struct Report {
     pub(super) hosts: Vec<HostReport>,
-    /// The control nodes for which the context has no login, if the cluster could be asked.
+    /// The control nodes that are missing from the context, or `None` if the cluster could not be queried.
     pub(super) without_login: Option<Vec<String>>,
     pub(super) warnings: Vec<String>,
     /// The name of the context, unless it is a list of targets.
@@ -61,7 +61,7 @@ pub(super) struct Report {
 }
 
 impl Report {
-    /// The output of an installation, with the fields of `data`.
+    /// Builds the output of `--install`, including the fields of `data`.
     pub(super) fn of_install(&self, data: Value) -> Output {
         let mut output = self.output(data);
         if output.exit.is_some() {
@@ -70,7 +70,7 @@ impl Report {
         output
     }
 
-    /// The output of a revocation.
+    /// Builds the output of `--revoke`.
     pub(super) fn of_revoke(&self) -> Output {
         let mut output = self.output(json!({}));
         if output.exit.is_some() {

@@ -1,4 +1,4 @@
-//! The deploy keys that several hosts have in common, which a new host gets too.
+//! Finds the deploy keys that existing hosts have in common, and installs them on a new host.
 
 use postroad_client::ssh::Target;
 use postroad_cluster::id::Name;
@@ -6,10 +6,10 @@ use postroad_host::output::errors::Failure;
 
 use super::{files, lines};
 
-/// A line that lets a key deploy, and do nothing else.
+/// A line that allows a key to deploy and nothing else.
 #[derive(Debug, PartialEq, Eq)]
 pub(in crate::cli) struct SharedKey {
-    /// Its type and its bytes.
+    /// The key type and the base64 data.
     pub(super) key: String,
     pub(super) name: Name,
     pub(super) workloads: Vec<Name>,
@@ -23,7 +23,7 @@ impl SharedKey {
     }
 }
 
-/// The deploy keys that each of these logins has.
+/// Returns the deploy keys that all of these logins have.
 pub(in crate::cli) fn find(logins: &[&Target]) -> Result<Vec<SharedKey>, Failure> {
     let mut shared: Option<Vec<SharedKey>> = None;
     for login in logins {

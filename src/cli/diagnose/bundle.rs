@@ -1,4 +1,4 @@
-//! The file that `diagnose --bundle` writes for somebody who helps. It is JSON, so the sender can read it first.
+//! The support bundle that `diagnose --bundle` writes. It is plain JSON, so that users can review it before sending it.
 
 use std::{
     env,
@@ -21,20 +21,21 @@ use serde_json::{Map, Value, json};
 
 use crate::cli::{Context, reach::on_host};
 
-/// The sections of the configuration that say how the node reaches the cluster. Others may hold a password, for example
-/// in an alert's command.
+/// The configuration sections that describe how the node connects to the cluster. Other sections may contain a
+/// password, for example in an alert command.
 const SECTIONS: [&str; 7] = ["node", "listen", "relay", "domain", "link", "fabric", "log"];
 
-/// The nodes whose logs are fetched. If more have problems, these have a common cause.
+/// The maximum number of nodes to fetch logs from. If more nodes have problems, they probably share a cause.
 const LOGS_MAX: usize = 16;
 
-/// Enough of the journal for some crashes and restarts.
+/// Enough journal lines to cover several crashes and restarts.
 const JOURNAL_LINES: &str = "2000";
 
-/// How both formats of the log mark the line of an HTTP request. It has a visitor's address, and a path that may be secret.
+/// The markers of an HTTP request line in the two log formats. These lines are omitted, because they contain a client's
+/// address and a path that may be secret.
 const REQUEST_MARKS: [&str; 2] = ["HTTP request client=", "\"message\":\"HTTP request\""];
 
-/// Writes the report, this node's status, the logs of the affected nodes, and what this host shows.
+/// Writes the report, this node's status, the logs of affected nodes, and information from the host.
 pub(super) fn write(
     context: &Context,
     path: &Path,
@@ -46,7 +47,7 @@ pub(super) fn write(
     bundle["status"] = context.send(endpoint::STATUS_SHOW.request())?.data;
     bundle["warnings"] = json!(warnings);
     let log = |card: &NodeCard| {
-        // Each request to a silent node would wait for its timeout.
+        // Skip unreachable nodes, because each request would have to time out.
         if let Some(silence) = &card.heard.silence {
             return json!({ "unreadable": silence });
         }
@@ -58,7 +59,7 @@ pub(super) fn write(
     finish(context, path, bundle)
 }
 
-/// Writes what the host of a node that does not answer shows, and returns the failure with a note of the file.
+/// Writes a bundle with only host information when the node is unreachable. Returns `failure` with a note on the file.
 pub(super) fn write_without_node(context: &Context, path: &Path, mut failure: Failure) -> Failure {
     let bundle = json!({ "error": { "code": failure.code, "message": failure.message } });
     if let Err(unwritten) = finish(context, path, bundle) {
@@ -68,7 +69,7 @@ pub(super) fn write_without_node(context: &Context, path: &Path, mut failure: Fa
     failure
 }
 
-/// This node, the relays that have failed a check, and then the other nodes with a problem.
+/// Returns this node, then the relays that failed a check, then the other nodes that have a problem.
 fn affected<'a>(fleet: &'a Overview, diagnosis: &Diagnosis) -> impl Iterator<Item = &'a NodeCard> {
     let rank = |card: &NodeCard| {
         let has_failed = diagnosis
@@ -84,7 +85,7 @@ fn affected<'a>(fleet: &'a Overview, diagnosis: &Diagnosis) -> impl Iterator<Ite
     cards.into_iter().map(|(_, card)| card).take(LOGS_MAX)
 }
 
-/// The part of a bundle that comes from the node's host, and not through its API.
+/// Collects the part of a bundle that is read directly from the host instead of through the node's API.
 pub(super) fn of_this_host(context: &Context) -> Value {
     let mut bundle = json!({});
     let unreadable = |reason: &str| json!({ "unreadable": reason });
@@ -105,7 +106,7 @@ pub(super) fn of_this_host(context: &Context) -> Value {
     bundle
 }
 
-/// The same from the host that has answered.
+/// Runs [`of_this_host`] on a remote host.
 fn of_remote_host(target: &Target) -> Result<Value, Failure> {
     let ended = on_host::run(target, &["--json", "diagnose", "--host-part"], "")?;
     Ok(envelope::parse(200, &ended.stdout)?.data)
@@ -130,7 +131,7 @@ fn finish(context: &Context, path: &Path, mut bundle: Value) -> Result<(), Failu
     })
 }
 
-/// The directory of the node's identity and its entries, without their content.
+/// Lists the metadata of the node's data directory and its entries, without their content.
 fn files(directory: &Path) -> io::Result<Value> {
     let describe = |file: fs::Metadata| {
         let mode = format!("{:o}", file.mode() & 0o7777);
@@ -138,7 +139,7 @@ fn files(directory: &Path) -> io::Result<Value> {
     };
     let mut found = Map::from_iter([(".".to_owned(), describe(fs::metadata(directory)?))]);
     for entry in fs::read_dir(directory)?.flatten() {
-        // A temporary file may be gone by now.
+        // A temporary file may have been deleted in the meantime.
         found.extend(
             entry
                 .metadata()
@@ -149,7 +150,7 @@ fn files(directory: &Path) -> io::Result<Value> {
     Ok(found.into())
 }
 
-/// The service's log, which also has the runs of the node that have ended.
+/// Reads the service's journal, which also covers earlier runs of the node.
 fn journal() -> io::Result<Value> {
     let directories = env::var_os("PATH").unwrap_or_default();
     let mut programs = env::split_paths(&directories)
@@ -167,7 +168,7 @@ fn journal() -> io::Result<Value> {
     Ok(json!({ "lines": lines.collect::<Vec<_>>() }))
 }
 
-/// Names and addresses are not for every user of this host, and half a file is of use to nobody.
+/// Creates the file with mode 0600, because it contains names and addresses. Removes it if the write fails.
 fn create(path: &Path, bytes: &[u8]) -> io::Result<()> {
     let mut file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(path)?;
     file.write_all(bytes).inspect_err(|_| drop(fs::remove_file(path)))

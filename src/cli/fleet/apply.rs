@@ -1,4 +1,4 @@
-//! `postroad apply`: makes the cluster what the files of a fleet say.
+//! `postroad apply`: changes the cluster to match a fleet's files.
 
 use std::{
     collections::VecDeque,
@@ -31,20 +31,21 @@ use crate::cli::{
     },
 };
 
-/// How long new workloads are added before those under way are looked at again. Each look reads the status of all.
+/// How long to keep adding workloads before polling the ones in progress. Each poll reads the status of all workloads.
 const ADDING_MAX: Duration = Duration::from_secs(1);
 
-/// Make the cluster what the files of a fleet say, after showing the changes
+/// Change the cluster to match a directory of configuration files
 #[derive(Debug, Args)]
 #[command(after_help = "Example: postroad apply fleet\n\n\
-                        All files are checked first, and an error in one changes nothing. Each workload is followed \
-                        until it runs, and new ones start side by side. After the first failure nothing more is \
-                        begun. Run it again to go on: what is as its file says is not touched. Data and secrets are \
-                        never removed.")]
+                        The command validates all files first, and changes nothing if any of them has an error. It \
+                        then shows the changes and asks for confirmation. It waits until each workload is running, \
+                        and starts new workloads in parallel.\n\n\
+                        No further changes are started after the first failure. Run the command again to resume, \
+                        which skips everything that already matches its file. Data and secrets are never removed.")]
 pub struct Command {
     #[command(flatten)]
     scope: Scope,
-    /// Apply only if the changes are still those for which postroad plan has printed this id
+    /// Apply only if the changes still match this id from postroad plan
     #[arg(long, value_name = "ID", value_parser = id)]
     plan: Option<String>,
     /// Do not ask for confirmation
@@ -66,7 +67,7 @@ impl Command {
     /// Runs the command.
     ///
     /// # Errors
-    /// When a file has an error, the plan is stale, or a change fails.
+    /// Fails if a file is invalid, the plan is stale, or a change fails.
     pub fn run(&self, context: &Context) -> Result<Output, Failure> {
         let plan = Plan::make(context, &self.scope)?;
         let mut output = Output::new(plan.json(), plan.text(context.style)).warn(plan.warnings());
@@ -81,7 +82,7 @@ impl Command {
         let progress = ProgressOutput::new(context.style, context.global.json);
         progress.line(&output.human);
         confirm(self.yes, &question(&plan))?;
-        // The cluster is read again, because the confirmation or a pull may have taken long.
+        // Read the cluster again, because the confirmation or an image pull may have taken a long time.
         let before = &plan.cluster.configuration;
         let now = Configuration::read(&context.client()?)?;
         let declared = plan.files.resources().map(|(kind, name, _)| (kind, name.as_str()));
@@ -106,8 +107,8 @@ impl Command {
         tally.into_result()
     }
 
-    /// Adds the new workloads at these places, and follows them together. After a failure it adds no more, and follows
-    /// those under way to their end, because the next `apply` would not look at them.
+    /// Adds the new workloads at these indices and follows them concurrently. After a failure, it stops adding but
+    /// still waits for those in progress, because the next `apply` would not check them.
     fn add_together(&self, context: &Context, mut coming: VecDeque<usize>, tally: &mut Tally<'_>) {
         let plan = tally.plan;
         let mut additions = Additions::new(context, &self.following);
@@ -137,8 +138,8 @@ impl Command {
             .hint(format!("Review the new plan: postroad plan {}", self.scope.written()))
     }
 
-    /// Checks a resource before its change, because an earlier rollout may have taken minutes. The second half of a split
-    /// change is not checked, since its first half has changed the resource.
+    /// Checks that a resource is still unchanged, because an earlier rollout may have taken minutes. The second half of
+    /// a split change is exempt, because its first half changed the resource.
     fn check_again(&self, context: &Context, plan: &Plan, place: usize) -> Result<(), Failure> {
         let change = &plan.changes[place];
         if place > 0 && !matches!(change.work, Work::Links(..)) {
@@ -165,7 +166,7 @@ impl Command {
             Work::Steps(steps) => carry_out(&client, steps),
             Work::Media(request) => client.send(endpoint::MEDIA_PUBLISH.with(request)),
             Work::Workload(prepared) => {
-                // The first half of a split change is not awaited: the workload may need its later links to become
+                // Do not wait for the first half of a split change. The workload may need its remaining links to become
                 // healthy.
                 let waits = !stages::is_first_half(&plan.changes, place);
                 prepared.clone().carry_out(context, self.yes, &self.following, waits)
@@ -176,21 +177,21 @@ impl Command {
     }
 }
 
-/// What has become of the changes so far.
+/// The results of the changes so far.
 struct Tally<'a> {
     plan: &'a Plan,
     progress: ProgressOutput,
     output: Output,
-    /// How many changes have ended well.
+    /// The number of changes that succeeded.
     applied: usize,
-    /// The place and the result of the first change that has not.
+    /// The index and result of the first change that failed.
     failed: Option<(usize, Result<Output, Failure>)>,
-    /// The workloads that were under way then, and have not ended well either.
+    /// The workloads that were in progress at the first failure and did not succeed either.
     also_failed: Vec<String>,
 }
 
 impl Tally<'_> {
-    /// Takes the result of the change at this place.
+    /// Records the result of the change at index `place`.
     fn note(&mut self, place: usize, result: Result<Output, Failure>) {
         let plan = self.plan;
         let change = &plan.changes[place];

@@ -1,4 +1,4 @@
-//! Finds what differs between the files and the cluster, and what the files name that is not there.
+//! Computes the differences between the files and the cluster, and finds references to things that do not exist.
 
 use std::{fs, path::Path};
 
@@ -51,16 +51,16 @@ pub(super) enum Action {
     Remove,
 }
 
-/// What is sent for a change. It has no `Debug`, because a definition of containers may hold secrets.
+/// The requests that implement a change. This is not `Debug`, because a container definition may contain secrets.
 #[derive(Clone)]
 pub(super) enum Work {
     Setting(u64),
-    /// Nothing turns ACME off.
+    /// `None` disables ACME.
     Acme(Option<CertificateEnable>),
     Steps(Vec<Step>),
     Media(MediaPublish),
     Workload(Box<Prepared>),
-    /// The links that a workload has had to do without until their targets were there.
+    /// Adds the links that were deferred until their targets existed.
     Links(Name, Box<WorkloadSpec>),
     NoWorkload(Name),
 }
@@ -70,9 +70,9 @@ pub(super) struct Change {
     pub(super) kind: Kind,
     pub(super) name: String,
     pub(super) action: Action,
-    /// What differs, each line after its sign.
+    /// The lines of the diff, each prefixed with its sign.
     pub(super) lines: Vec<String>,
-    /// What the lines abbreviate or leave out, for the id of the plan.
+    /// Details that `lines` abbreviates or omits. They are included in the plan id.
     pub(super) unshown: String,
     pub(super) work: Work,
 }
@@ -92,7 +92,7 @@ impl Change {
     }
 }
 
-/// The changes that make the cluster what the files say, without any removal. Their order is not final.
+/// Returns the additions and changes needed to match the files. Removals are not included, and the order is not final.
 pub(super) fn find(context: &Context, files: &Files, cluster: &Cluster, sends: bool) -> Result<Vec<Change>, Failure> {
     let mut changes = Vec::new();
     let mut errors = missing(files, cluster);
@@ -103,7 +103,7 @@ pub(super) fn find(context: &Context, files: &Files, cluster: &Cluster, sends: b
             None
         }));
     }
-    // Hosts are asked for images only once the files are right by themselves.
+    // Validate the files before asking any host for images.
     if !errors.is_empty() {
         return Err(refusal(&errors));
     }
@@ -123,13 +123,13 @@ pub(super) fn find(context: &Context, files: &Files, cluster: &Cluster, sends: b
     if errors.is_empty() { Ok(changes) } else { Err(refusal(&errors)) }
 }
 
-/// Whether editing the files could fix a failure. It cannot if a host or its engine does not answer.
+/// Returns whether editing the files could fix a failure. An unreachable host or container engine is not such a case.
 fn is_about_file(failure: &Failure) -> bool {
     !matches!(failure.kind, refusal::Kind::Unreachable | refusal::Kind::TimedOut) && failure.code != "ENGINE_FAILED"
 }
 
-/// Turns a failure to prepare a workload into an error in its file. The error is placed at `image` or `compose`, unless
-/// the failure names another key.
+/// Converts a failure to prepare a workload into an error in its file. The error points to `image` or `compose`, unless
+/// the failure mentions another key.
 fn of_workload(source: &Source, failure: &Failure) -> ConfigError {
     let hint = failure.hint.as_deref().unwrap_or_default();
     let origin = || source.all("image").chain(source.all("compose")).next();
@@ -141,7 +141,7 @@ fn of_workload(source: &Source, failure: &Failure) -> ConfigError {
     )
 }
 
-/// An error for each node, secret and file that the files name, but that does not exist.
+/// Returns an error for each reference to a node, secret or file that does not exist.
 fn missing(files: &Files, cluster: &Cluster) -> Vec<ConfigError> {
     let mut errors = Vec::new();
     let present = &cluster.configuration;
@@ -236,14 +236,14 @@ fn acme(source: &Source, cluster: &Cluster) -> Result<Option<Change>, ConfigErro
     Ok(Some(Change { unshown, ..Change::new(Kind::Acme, "", before.is_some(), lines, work) }))
 }
 
-/// The lines that only one side has.
+/// Returns the lines that appear on only one side, prefixed with `-` or `+`.
 fn differing(old: &[String], new: &[String]) -> Vec<String> {
     let gone = old.iter().filter(|line| !new.contains(line)).map(|line| format!("- {line}"));
     let all = gone.chain(new.iter().filter(|line| !old.contains(line)).map(|line| format!("+ {line}")));
     all.map(|line| printable(&line).into_owned()).collect()
 }
 
-/// The same for entries. Those with the same key follow each other.
+/// Like [`differing`], for entries. The old and new values of a key are adjacent.
 fn differing_entries(kind: Kind, old: &[Entry], new: &[Entry]) -> Vec<String> {
     let line = |sign: char, Entry { section, key, value }: &Entry| {
         let section = if *section == kind.as_str() { String::new() } else { format!("{section}.") };
@@ -266,7 +266,7 @@ fn given(arguments: impl IntoIterator<Item = Argument>) -> Given {
     given
 }
 
-/// The changes of links, balancers and servers.
+/// Returns the changes to links, balancers and servers.
 fn resources(files: &Files, cluster: &Cluster) -> Result<Vec<Change>, Failure> {
     let present = &cluster.configuration;
     let mut changes = Vec::new();
@@ -360,8 +360,8 @@ fn workload(source: &Source, prepared: Prepared) -> Change {
     lines.extend(
         lines.is_empty().then(|| "~ what follows from the file and has no key, such as published ports".to_owned()),
     );
-    // The Compose files are hashed instead of the definition. The definition contains the values of variables, which
-    // anybody could guess from its digest.
+    // Hash the Compose files instead of the definition. The definition contains the values of variables, which could be
+    // brute-forced from its digest.
     let files = source.all("compose").map(|said| fs::read(&said.value).unwrap_or_default());
     let files =
         files.map(|bytes| HEXLOWER.encode(&sha256(&[String::from_utf8_lossy(&bytes).replace('\r', "").as_bytes()])));
@@ -376,7 +376,7 @@ fn workload(source: &Source, prepared: Prepared) -> Change {
     Change { unshown, ..Change::new(Kind::Workload, &name, exists, lines, Work::Workload(Box::new(prepared))) }
 }
 
-/// The removal of all that the cluster has and the files lack. Secrets and data are never among that.
+/// Returns a removal for everything that is in the cluster but not in the files. Secrets and data are never removed.
 pub(super) fn surplus(files: &Files, cluster: &Cluster) -> Vec<Change> {
     let present = &cluster.configuration;
     let mut changes = Vec::new();
@@ -395,7 +395,7 @@ pub(super) fn surplus(files: &Files, cluster: &Cluster) -> Vec<Change> {
         };
         changes.push(Change::removal(kind, name.as_str(), lines, work));
     }
-    // Workloads go before the links that they use.
+    // Remove workloads before the links that they use.
     changes.reverse();
     let said = |flag| files.cluster.iter().flat_map(move |source| source.all(flag));
     for (name, setting) in present.settings.iter().filter(|(_, setting)| setting.value != setting.default) {

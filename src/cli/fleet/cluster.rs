@@ -1,4 +1,4 @@
-//! Reads the configuration of a cluster, through the API of one of its control nodes.
+//! Reads a cluster's configuration through the API of a control node.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -18,12 +18,12 @@ use postroad_core::collect::Collect as _;
 use super::forms::{self, Kind};
 use crate::cli::workload::file::declared;
 
-/// What operators have decided. What the cluster decides, such as where a replica runs, is not part of it.
+/// The configuration set by operators. It excludes the cluster's own decisions, such as replica placement.
 #[derive(Default)]
 pub(super) struct Configuration {
-    /// By the names that people see.
+    /// Keyed by display name.
     pub(super) settings: BTreeMap<String, Setting>,
-    /// The directory of the authority.
+    /// The ACME directory URL.
     pub(super) acme: Option<String>,
     pub(super) links: BTreeMap<Name, LinkOptions>,
     pub(super) balancers: BTreeMap<Name, BalancerSet>,
@@ -37,13 +37,13 @@ pub(super) struct Cluster {
     pub(super) nodes: NodeList,
     pub(super) secrets: BTreeSet<Name>,
     pub(super) configuration: Configuration,
-    /// Why the answers may be outdated, if no leader has confirmed them.
+    /// Why the responses may be stale, if no leader confirmed them.
     pub(super) doubt: Option<String>,
 }
 
 impl Cluster {
     pub(super) fn read(client: &Client) -> Result<Self, Failure> {
-        // Only a control node answers this. Any other would list its own links as if they were all.
+        // Only control nodes serve this request. Any other node would list its own links as if the list were complete.
         let doubt = client.send(endpoint::SETTING_LIST.request())?.warnings.into_iter().next();
         let (secrets, _) = client.call(endpoint::SECRET_LIST.request())?;
         Ok(Self {
@@ -56,7 +56,7 @@ impl Cluster {
     }
 }
 
-/// A name from an answer. It becomes that of a file, so it is checked.
+/// Validates a name from a response, because it will be used as a file name.
 fn name(text: &str) -> Result<Name, Failure> {
     text.parse().map_err(|_| Failure::failed("ANSWER_MALFORMED", format!("the node's answer has the name {text:?}")))
 }
@@ -73,7 +73,7 @@ impl Configuration {
         Ok(all)
     }
 
-    /// Reads all of a kind, or the one workload of this name.
+    /// Reads all resources of one kind. For workloads, reads only the one called `workload`.
     pub(super) fn read_part(&mut self, client: &Client, kind: Kind, workload: &str) -> Result<(), Failure> {
         match kind {
             Kind::Setting => {
@@ -113,7 +113,7 @@ impl Configuration {
         Ok(())
     }
 
-    /// The links, balancers, servers and workloads.
+    /// Iterates over the links, balancers, servers and workloads.
     pub(super) fn resources(&self) -> impl Iterator<Item = (Kind, &Name)> {
         (self.links.keys().map(|name| (Kind::Link, name)))
             .chain(self.balancers.keys().map(|name| (Kind::Balancer, name)))
@@ -121,7 +121,7 @@ impl Configuration {
             .chain(self.workloads.keys().map(|name| (Kind::Workload, name)))
     }
 
-    /// A fingerprint of one resource, which differs once somebody has changed the resource.
+    /// Returns a fingerprint that changes whenever the resource changes.
     pub(super) fn stamp(&self, kind: Kind, name: &str) -> String {
         let named = name.parse::<Name>().ok();
         let named = named.as_ref();

@@ -1,4 +1,4 @@
-//! Reads the directory of a fleet. It reports the errors of all files at once.
+//! Reads a fleet directory, and reports the errors in all of its files together.
 
 use std::{
     collections::BTreeMap,
@@ -26,7 +26,7 @@ use crate::cli::{options::file::Source, workload};
 /// The resources of one kind, each with its file.
 pub(super) type Declared<T> = BTreeMap<Name, (Source, T)>;
 
-/// What the files say.
+/// The parsed contents of a fleet directory.
 #[derive(Default)]
 pub(super) struct Files {
     pub(super) cluster: Option<Source>,
@@ -35,16 +35,16 @@ pub(super) struct Files {
     pub(super) servers: Declared<ServerSpec>,
     pub(super) workloads: Declared<Draft>,
     pub(super) media: Option<(PathBuf, Table)>,
-    /// About files that seem to be meant, and are not read.
+    /// Warnings about ignored files that were probably meant to be read.
     pub(super) warnings: Vec<String>,
 }
 
-/// The failure of files with these errors.
+/// Combines the errors in the files into one failure.
 pub(super) fn refusal(errors: &[ConfigError]) -> Failure {
     invalid(errors, "").hint("Nothing was changed")
 }
 
-/// A refusal as an error at the key that it is about.
+/// Converts a failure into an error that points to the relevant key.
 pub(super) fn located(source: &Source, failure: &Failure) -> ConfigError {
     let hint = failure.hint.as_deref().unwrap_or_default();
     source.error(source.meant_by(&failure.message, hint), &failure.message, hint)
@@ -55,7 +55,7 @@ fn unreadable(path: &Path, error: &io::Error) -> Failure {
         .hint("Mend that, or move it out of the fleet's directory")
 }
 
-/// The entries of a folder in the order of their names, without the hidden ones and the lock files of editors.
+/// Lists a folder's entries by name, skipping hidden files and editor lock files.
 fn listed(folder: &Path) -> Result<Vec<(String, PathBuf)>, Failure> {
     let entries = fs::read_dir(folder).and_then(Iterator::collect::<io::Result<Vec<_>>>);
     let mut found = BTreeMap::new();
@@ -77,7 +77,7 @@ fn text(path: &Path) -> Result<String, Failure> {
 }
 
 impl Files {
-    /// The same as [`Self::read`] for a directory that has to describe something.
+    /// Like [`Self::read`], but fails if the directory has no fleet files.
     pub(super) fn read_to_apply(directory: &Path) -> Result<Self, Failure> {
         let files = if directory.is_dir() { Self::read(directory)? } else { Self::default() };
         if files.sources().next().is_some() || files.media.is_some() {
@@ -98,7 +98,7 @@ impl Files {
         let mut media = None;
         let folders = Kind::WITH_FOLDER.map(Kind::folder);
         for (name, path) in listed(directory)? {
-            // Some file systems do not tell capitals apart, and a fleet must mean the same on all.
+            // Ignore case, so that a fleet means the same on case-insensitive file systems.
             let lower = name.to_lowercase();
             if let Some(kind) = Kind::WITH_FOLDER.into_iter().find(|kind| kind.folder() == lower) {
                 files.read_folder(kind, &path, &mut errors)?;
@@ -108,7 +108,7 @@ impl Files {
             } else if lower == MEDIA_FILE && media.is_none() {
                 media = Some(path);
             } else if path.is_dir() {
-                // With --prune, all that such a folder describes would be removed.
+                // Reject a misspelled folder, because `--prune` would remove everything that it describes.
                 let meant = closest_match(&lower, folders.iter().map(String::as_str));
                 let has_files = || listed(&path).is_ok_and(|all| all.iter().any(|(name, _)| is_toml(name)));
                 if let Some(meant) = meant.filter(|meant| !directory.join(meant).exists() && has_files()) {
@@ -134,7 +134,8 @@ impl Files {
         self.warnings.push(printable(&format!("{} is not read: {why}", path.display())).into_owned());
     }
 
-    /// Folders within it are the operator's, such as those of Compose projects.
+    /// Reads the files of one kind. Subfolders are ignored, so operators can use them for Compose projects and the
+    /// like.
     fn read_folder(&mut self, kind: Kind, folder: &Path, errors: &mut Vec<ConfigError>) -> Result<(), Failure> {
         for (name, path) in listed(folder)? {
             if is_toml(&name) && !path.is_dir() {
@@ -146,7 +147,7 @@ impl Files {
         Ok(())
     }
 
-    /// Takes the text of one resource's file.
+    /// Parses one resource's file and adds the resource.
     pub(super) fn take(&mut self, kind: Kind, path: &Path, text: &str) -> Result<(), Vec<ConfigError>> {
         match kind {
             Kind::Link => declare(&mut self.links, LINK.parse(path, text).finish()?, |_, source| {
@@ -165,7 +166,7 @@ impl Files {
         }
     }
 
-    /// Every file but the media table.
+    /// Iterates over all files except the media table.
     pub(super) fn sources(&self) -> impl Iterator<Item = &Source> {
         self.cluster.iter().chain(self.resources().map(|(_, _, source)| source))
     }

@@ -1,4 +1,4 @@
-//! `postroad export`: writes the configuration of a cluster as files.
+//! `postroad export`: writes a cluster's configuration to files.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -39,30 +39,31 @@ use crate::cli::{
     workload::file::{FORM, declared},
 };
 
-/// Write the cluster's links, workloads, balancers, health servers and settings as files
+/// Write the cluster's links, workloads, balancers, health servers and settings to files
 #[derive(Debug, Args)]
 #[command(after_help = "Example: postroad export fleet\n\n\
-                        Secrets are written by name only, and Compose projects by the names of their files. The file \
-                        needs.txt lists what else a new cluster needs. In a directory that has files already, the \
-                        command asks before it changes one, changes only the keys that differ, and deletes none.")]
+                        The files contain only the names of secrets and of Compose files, not their contents. The \
+                        file needs.txt lists what else a new cluster needs. If the directory already contains \
+                        files, the command asks before changing them, updates only the keys that differ, and never \
+                        deletes a file.")]
 pub struct Command {
-    /// The directory of the files; it is created if it does not exist
+    /// The output directory, which is created if it does not exist
     directory: PathBuf,
-    /// Do not ask before files are changed that differ from the cluster
+    /// Do not ask before changing files that differ from the cluster
     #[arg(long)]
     yes: bool,
 }
 
-/// What is to be written.
+/// The files to write.
 struct Export<'a> {
     directory: &'a Path,
     files: &'a Files,
-    /// The files that are not there yet, or are the export's own.
+    /// Files that do not exist yet or are entirely generated.
     new: Vec<(PathBuf, String)>,
-    /// Those that may have edits of the operator.
+    /// Existing files, which the operator may have edited.
     changed: Vec<(PathBuf, String)>,
     unchanged: u64,
-    /// The nodes that the files name.
+    /// The nodes that the files refer to.
     nodes: BTreeSet<String>,
     warnings: Vec<String>,
 }
@@ -71,7 +72,7 @@ impl Command {
     /// Runs the command.
     ///
     /// # Errors
-    /// When no control node answers, the directory has invalid files, or a file cannot be written.
+    /// Fails if no control node is reachable, the directory has invalid files, or a file cannot be written.
     pub fn run(&self, context: &Context) -> Result<Output, Failure> {
         let directory = &self.directory;
         let files = if directory.exists() { Files::read(directory)? } else { Files::default() };
@@ -110,7 +111,7 @@ impl Command {
     }
 }
 
-/// Replaces a file as a whole. A symbolic link stays one, and the file keeps its permissions.
+/// Replaces a file atomically, preserving symbolic links and permissions.
 fn store(path: &Path, text: &str) -> io::Result<()> {
     let path = fs::canonicalize(path).unwrap_or_else(|_| path.to_owned());
     path.parent().map_or(Ok(()), fs::create_dir_all)?;
@@ -171,7 +172,7 @@ impl Export<'_> {
 
     fn settings(&mut self, present: &Configuration) -> Result<(), Failure> {
         let source = self.files.cluster.as_ref();
-        // The cluster does not tell the root certificate, so its key stays as it is.
+        // The API does not return the root certificate, so leave its key unchanged.
         let said = source.iter().flat_map(|source| &source.said).filter(|said| said.flag != "acme-ca");
         let old: Vec<Argument> = said.map(|said| Argument::new(said.flag, &said.value)).collect();
         let mut new = Vec::new();
@@ -180,7 +181,7 @@ impl Export<'_> {
         }
         let adopted = present.workloads.values().filter(|workload| needs::is_adopted_container(&workload.spec));
         new.extend(adopted.map(|workload| Argument::new("adopted", workload.name.as_str())));
-        // A workload whose file waits for its adoption must not lose that mark.
+        // Keep the mark on a workload that has a file but has not been adopted yet.
         let waits = |name: &str| {
             name.parse()
                 .is_ok_and(|name| self.files.workloads.contains_key(&name) && !present.workloads.contains_key(&name))
@@ -210,7 +211,7 @@ impl Export<'_> {
         Ok(())
     }
 
-    /// Returns its project, if it is one.
+    /// Exports a workload. Returns its Compose project, if it has one.
     fn workload(&mut self, context: &Context, workload: &Workload) -> Result<Option<Project>, Failure> {
         let name = &workload.name;
         let source = self.files.workloads.get(name).map(|(source, _)| source);
@@ -239,7 +240,7 @@ impl Export<'_> {
         Ok(project)
     }
 
-    /// `old` is what the resource's file says, if it has one.
+    /// Exports a resource. `old` holds the entries of its existing file, if any.
     fn resource(
         &mut self,
         kind: Kind,
@@ -252,7 +253,7 @@ impl Export<'_> {
             (source.path.clone(), self.edit(source, schema, &old, new)?)
         } else {
             let folder = self.directory.join(kind.folder());
-            // A file of that name may describe another.
+            // A file with that name may already describe another resource.
             let mut paths = (1..=u32::MAX)
                 .map(|number| if number == 1 { format!("{name}.toml") } else { format!("{name}.{number}.toml") });
             let path =
@@ -261,7 +262,7 @@ impl Export<'_> {
             self.new.push((path.clone(), text.clone()));
             (path, text)
         };
-        // The API takes some values that no flag and no key does.
+        // Parse the result, because the API accepts some values that flags and files do not.
         let mut read = Files::default();
         for error in read.take(kind, &path, &text).err().unwrap_or_default() {
             self.warnings.push(format!("apply will refuse this until you change it: {error}"));
@@ -271,7 +272,7 @@ impl Export<'_> {
         Ok(())
     }
 
-    /// Returns what the file is to say.
+    /// Updates the keys that differ, and returns the file's new text.
     fn edit(&mut self, source: &Source, schema: &Schema, old: &[Entry], new: &[Entry]) -> Result<String, Failure> {
         if old == new {
             self.unchanged += 1;
@@ -287,8 +288,8 @@ impl Export<'_> {
     }
 }
 
-/// Where the files of a project are expected: in a folder of the workload's name, which Compose takes for the project's.
-/// The cluster knows their names, and not their directories.
+/// Returns the expected paths of a project's files. The cluster stores only their names, so they go in a folder named
+/// after the workload, which Compose uses as the project name.
 fn compose_files(workload: &Name, names: &[String]) -> Vec<String> {
     if names.is_empty() {
         return vec![format!("{workload}/compose.yaml")];

@@ -1,4 +1,4 @@
-//! The kinds of things that a fleet's files describe, and the keys of each.
+//! The kinds of resource that a fleet's files describe, and the keys of each kind.
 
 use std::sync::LazyLock;
 
@@ -16,7 +16,7 @@ use crate::cli::options::file::{
     write::{self, Entry},
 };
 
-/// In the order in which they are applied, unless one waits for another.
+/// A kind of resource. Changes are applied in this order, unless one depends on another.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Kind {
     Setting,
@@ -28,12 +28,12 @@ pub(super) enum Kind {
     Workload,
 }
 
-/// The file of the settings, and of whatever else the cluster has once.
+/// The file for settings and other cluster-wide values.
 pub(super) const CLUSTER_FILE: &str = "cluster.toml";
 pub(super) const MEDIA_FILE: &str = "media.toml";
 
 impl Kind {
-    /// Those that have a folder, with a file for each.
+    /// The kinds that have a folder with one file per resource.
     pub(super) const WITH_FOLDER: [Self; 4] = [Self::Link, Self::Balancer, Self::Server, Self::Workload];
 
     pub(super) const fn as_str(self) -> &'static str {
@@ -52,7 +52,7 @@ impl Kind {
         format!("{}s", self.as_str())
     }
 
-    /// One of this kind, for people.
+    /// Returns the display name of a resource of this kind.
     pub(super) fn title(self, name: &str) -> String {
         match self {
             Self::Acme => "ACME".to_owned(),
@@ -88,7 +88,7 @@ pub(super) static CLUSTER: LazyLock<Form<()>> = LazyLock::new(|| {
     Form::derived("cluster", false, &fields)
 });
 
-/// The lines of a file that says what these arguments say.
+/// Converts arguments to the equivalent file entries.
 pub(super) fn entries<R>(form: &Form<R>, arguments: &[Argument]) -> Vec<Entry> {
     write::entries(form.section, &form.fields, arguments)
 }
@@ -97,7 +97,7 @@ pub(super) fn of_link(link: &LinkOptions) -> Vec<Entry> {
     entries(&LINK, &options::export(link::FIELDS, link))
 }
 
-/// The order of a balancer's nodes means nothing, and the cluster's depends on when each has joined.
+/// Sorts the balancer's nodes, because their order is irrelevant and the cluster lists them in join order.
 pub(super) fn of_balancer(balancer: &BalancerSet) -> Vec<Entry> {
     let mut sorted = balancer.clone();
     sorted.on.sort_unstable();

@@ -1,4 +1,4 @@
-//! What `apply` needs on a new cluster, and no file of the fleet can hold.
+//! Lists the prerequisites for `apply` on a new cluster that a fleet's files cannot contain.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -18,10 +18,10 @@ use super::{cluster::Cluster, forms::CLUSTER_FILE};
 
 pub(super) const FILE: &str = "needs.txt";
 
-/// By this line an export knows the file for its own.
+/// The header by which `export` recognizes a file that it generated.
 pub(super) const FIRST_LINE: &str = "What postroad apply needs on a new cluster. Each export writes this file again.";
 
-/// A Compose project, as far as the cluster tells.
+/// What the cluster knows about a Compose project.
 pub(super) struct Project {
     /// Relative to the workload's file, unless they are absolute.
     pub(super) files: Vec<String>,
@@ -42,13 +42,13 @@ fn mounts(spec: &WorkloadSpec, kind: MountKind) -> impl Iterator<Item = &Mount> 
     spec.containers.iter().flat_map(|containers| &containers.mounts).filter(move |mount| mount.kind == kind)
 }
 
-/// Where a workload keeps its data.
+/// Describes where a workload stores its data.
 pub(super) fn data(spec: &WorkloadSpec) -> BTreeSet<String> {
     let line = |mount: &Mount| printable(&format!("{} on {}", mount.storage(), spec.on.join(", "))).into_owned();
     mounts(spec, MountKind::Data).map(line).collect_set()
 }
 
-/// Whether it is a single container whose settings are in a stored definition, and so in no file.
+/// Returns whether the workload is a single container whose settings exist only in a stored definition, not in a file.
 pub(super) fn is_adopted_container(spec: &WorkloadSpec) -> bool {
     spec.containers
         .as_ref()
@@ -56,7 +56,7 @@ pub(super) fn is_adopted_container(spec: &WorkloadSpec) -> bool {
 }
 
 impl Needs {
-    /// `nodes` are those that the files name.
+    /// Collects the prerequisites. `nodes` are the nodes that the files refer to.
     pub(super) fn of(cluster: &Cluster, nodes: BTreeSet<String>, projects: &BTreeMap<&Name, Project>) -> Self {
         let mut needs = Self { nodes, ..Self::default() };
         let present = &cluster.configuration;
@@ -132,7 +132,7 @@ impl Needs {
         .map(|(key, heading, lines)| (key, heading, lines.iter().map(|line| printable(line).into_owned()).collect()))
     }
 
-    /// Each part after an empty line.
+    /// Formats each non-empty section, preceded by a blank line.
     pub(super) fn text(&self) -> String {
         let parts = self.parts().into_iter().filter(|(_, _, lines)| !lines.is_empty());
         parts

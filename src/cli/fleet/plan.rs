@@ -19,38 +19,38 @@ use super::{
 };
 use crate::cli::Context;
 
-/// The exit status of a plan that has changes. The statuses up to 5 are those of failures.
+/// The exit status of a plan that has changes. Statuses 1 to 5 indicate errors.
 const DIFFERS: u8 = 6;
 
-/// The bytes of a plan's id. It tells plans apart, and is no protection against whoever may apply one.
+/// The length of a plan id in bytes. The id only distinguishes plans. It does not protect against users who may apply.
 pub(super) const ID_BYTES: usize = 6;
 
-/// Show what differs between the files of a fleet and the cluster, and change nothing
+/// Show what apply would change, without changing the cluster
 #[derive(Debug, Args)]
 #[command(after_help = "Example: postroad plan fleet\n\n\
-                        The exit status is 0 if apply would change nothing, and 6 if it would. Any other is that of \
-                        an error. Hosts may pull the images that the files name. To get such files: postroad export \
-                        fleet")]
+                        The exit status is 0 if there are no changes and 6 if there are. Any other status is an \
+                        error. Hosts may pull the images that the files refer to. To create the files from a \
+                        running cluster, run: postroad export fleet")]
 pub struct Command {
     #[command(flatten)]
     scope: Scope,
 }
 
-/// What a plan is made from.
+/// The arguments shared by `plan` and `apply`.
 #[derive(Debug, Args)]
 pub(super) struct Scope {
-    /// The directory of the files
+    /// The directory of configuration files
     directory: PathBuf,
-    /// Also remove the links, workloads, balancers and servers that the files lack, and reset such settings
+    /// Also remove links, workloads, balancers and servers that are not in the files, and reset omitted settings
     #[arg(long)]
     prune: bool,
-    /// Send the images that no host can get from this machine, even for a plan; a Compose project's are built first
+    /// If no host can pull an image, upload it from this machine, even for a plan. Compose images are built first
     #[arg(long)]
     build: bool,
 }
 
 impl Scope {
-    /// As the arguments of a command.
+    /// Formats the scope as command-line arguments.
     pub(super) fn written(&self) -> String {
         let flags =
             [(self.prune, " --prune"), (self.build, " --build")].map(|(is_on, flag)| if is_on { flag } else { "" });
@@ -62,7 +62,7 @@ impl Command {
     /// Runs the command.
     ///
     /// # Errors
-    /// When a file has an error, or no control node answers.
+    /// Fails if a file is invalid or no control node is reachable.
     pub fn run(&self, context: &Context) -> Result<Output, Failure> {
         let plan = Plan::make(context, &self.scope)?;
         let mut human = plan.text(context.style);
@@ -84,9 +84,9 @@ impl Command {
 pub(super) struct Plan {
     pub(super) files: Files,
     pub(super) cluster: Cluster,
-    /// In their order.
+    /// The changes, in the order to apply them.
     pub(super) changes: Vec<Change>,
-    /// What the files lack, and only `--prune` removes.
+    /// Removals that are skipped because `--prune` was not given.
     kept: Vec<Change>,
     /// The plan's id. Two plans have the same id if they make the same changes to resources in the same state.
     pub(super) id: String,
@@ -127,7 +127,8 @@ impl Plan {
         self.files.warnings.iter().cloned().chain(media).chain(self.warnings_of_outages()).collect()
     }
 
-    /// A workload that has failed to start is as its file says, so the next plan has no change that would show it.
+    /// Warns about workloads that are down. A workload that failed to start matches its file, so no change would show
+    /// it.
     fn warnings_of_outages(&self) -> Vec<String> {
         let mut warnings = Vec::new();
         for (name, workload) in &self.cluster.configuration.workloads {
@@ -144,7 +145,7 @@ impl Plan {
         warnings
     }
 
-    /// Such as "2 additions and 1 removal in harbour".
+    /// Returns a summary such as "2 additions and 1 removal in harbour".
     pub(super) fn summary(&self) -> String {
         let counts = [(Action::Add, "addition"), (Action::Change, "change"), (Action::Remove, "removal")]
             .map(|(action, noun)| (self.changes.iter().filter(|change| change.action == action).count() as u64, noun));

@@ -1,5 +1,7 @@
-//! Tries the changes on a model of the cluster, in this process. The model is the cluster's own state machine, so its
-//! rules find what a control node would refuse before anything is sent, and they decide which change waits for which.
+//! Simulates the changes on an in-process model of the cluster.
+//!
+//! The model is the cluster's real state machine. It detects what a control node would reject before anything is sent,
+//! and determines the order of dependent changes.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -29,23 +31,23 @@ use super::{
     forms::Kind,
 };
 
-/// The node that proposes in the model. No cluster has had so many.
+/// The proposer of all commands in the model. No real cluster reaches this id.
 const OPERATOR: NodeId = NodeId(u64::MAX);
 
-/// What stands for every definition of containers.
+/// A placeholder version that is used for every container definition.
 const DEFINITION: Version = Version(0);
 
 struct Model {
     state: ClusterState,
-    /// Resources that the cluster has, but that its present rules would refuse to add. The model lacks them, so only
-    /// the cluster checks their changes.
+    /// Existing resources that the current rules would reject. They are missing from the model, so only the cluster
+    /// validates changes to them.
     unknown: BTreeSet<(Kind, String)>,
 }
 
-/// The changes in an order in which the cluster accepts each.
+/// Sorts the changes so that the cluster accepts each one.
 ///
 /// # Errors
-/// What the cluster would refuse in any order, each at its key.
+/// Returns the changes that the cluster would reject in any order, each as an error at the relevant key.
 pub(super) fn order(mut waiting: Vec<Change>, files: &Files, cluster: &Cluster) -> Result<Vec<Change>, Failure> {
     if waiting.is_empty() {
         return Ok(waiting);
@@ -57,7 +59,7 @@ pub(super) fn order(mut waiting: Vec<Change>, files: &Files, cluster: &Cluster) 
             ordered.push(waiting.remove(place));
             continue;
         }
-        // Workloads may link to each other, and then one of them has to begin without its links.
+        // If workloads link to each other, one of them has to start without its links.
         let coming = waiting
             .iter()
             .filter(|change| change.action == Action::Add)
@@ -74,7 +76,7 @@ pub(super) fn order(mut waiting: Vec<Change>, files: &Files, cluster: &Cluster) 
     Ok(ordered)
 }
 
-/// A workload's change without its links to what is `coming`, and the change that adds those.
+/// Splits a workload change in two: the workload without its links to `coming`, and a second change that adds them.
 fn split(change: &Change, coming: &BTreeSet<String>) -> Option<(Change, Change)> {
     let Work::Workload(prepared) = &change.work else { return None };
     let name = &prepared.draft.name;
@@ -96,7 +98,7 @@ fn split(change: &Change, coming: &BTreeSet<String>) -> Option<(Change, Change)>
 fn refusals(model: &mut Model, waiting: &[Change], files: &Files) -> Failure {
     let mut refused: Vec<(&Change, Failure)> =
         waiting.iter().filter_map(|change| Some((change, model.rehearse(change, files).err()?.into()))).collect();
-    // What only waits for one of the others has no error of its own.
+    // Do not report a change that is only blocked by another rejected change.
     let is_cause = |(change, failure): &(&Change, Failure)| {
         let missing = model.first_missing_link(change);
         let waits_for_link = failure.code == code::LINK_UNKNOWN.as_str()
@@ -173,7 +175,7 @@ impl Model {
         model
     }
 
-    /// Makes a change in the model, unless the rules refuse it.
+    /// Applies a change to the model, unless the rules reject it.
     fn rehearse(&mut self, change: &Change, files: &Files) -> Result<(), Refusal> {
         let Ok(name) = &change.name.parse::<Name>() else { return Ok(()) };
         if self.unknown.contains(&(change.kind, change.name.clone())) {
@@ -205,8 +207,8 @@ impl Model {
         }
     }
 
-    /// The first link or workload that a workload's change links to, and that the model lacks. The rules refuse the
-    /// change for that one.
+    /// Returns the first link target of a workload change that is missing from the model. The rules report that target
+    /// when they reject the change.
     fn first_missing_link<'a>(&self, change: &'a Change) -> Option<&'a Name> {
         let spec: &types::WorkloadSpec = match &change.work {
             Work::Workload(prepared) => &prepared.draft.spec,
@@ -230,7 +232,7 @@ impl Model {
         }
     }
 
-    /// The id of a node in the model. An unknown name gives an id that no node has, which the rules then refuse.
+    /// Returns a node's id in the model. An unknown name maps to an unused id, which the rules then reject.
     fn node(&self, name: &str) -> NodeId {
         self.state.nodes.iter().find(|(_, node)| node.name.as_str() == name).map_or(NodeId(0), |(id, _)| *id)
     }
@@ -277,7 +279,7 @@ impl Model {
         self.apply(command::Action::Capability(action.into()))
     }
 
-    /// The model has neither secrets nor definitions.
+    /// Adds or changes a workload. The model has no real secrets or container definitions.
     fn workload(&mut self, name: &Name, mut spec: types::WorkloadSpec, is_defined: bool) -> Result<(), Refusal> {
         check_uses(name, &std::mem::take(&mut spec.secrets), &spec.program.environment)?;
         let known = self.state.workloads.workloads.get(name);

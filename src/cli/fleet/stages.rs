@@ -1,8 +1,7 @@
-//! Groups the changes of a plan into stages. A stage begins when the one before it has ended, and only new workloads
-//! share one.
+//! Groups a plan's changes into stages that run one after another. Only new workloads can share a stage.
 //!
-//! A new workload frees nothing that a later change could need. So among new workloads that follow each other in the
-//! plan, only two things ask for an order: a link, and what only one of them can have on a host.
+//! Adding a workload never frees anything that a later change needs. Consecutive new workloads therefore only need
+//! ordering if one links to another, or if they compete for an exclusive resource on a host.
 
 use std::collections::BTreeMap;
 
@@ -11,7 +10,7 @@ use postroad_cluster::{id::Name, workload::container::mount::MountKind};
 
 use super::changes::{Change, Work};
 
-/// What only one workload can have on a host. The host refuses a second one, but only once the first runs.
+/// A host resource that only one workload can use. The host detects a conflict only once the first workload is running.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 enum Exclusive<'a> {
     Port(u16),
@@ -19,7 +18,7 @@ enum Exclusive<'a> {
     Data(&'a str),
 }
 
-/// What a new workload takes for itself, each with the node that has it.
+/// Returns the exclusive resources of a new workload, each with its node.
 fn exclusive_uses(draft: &Draft) -> Vec<(&str, Exclusive<'_>)> {
     let Some(node) = draft.mounts.node.as_deref() else { return Vec::new() };
     let mut uses = Vec::new();
@@ -30,14 +29,14 @@ fn exclusive_uses(draft: &Draft) -> Vec<(&str, Exclusive<'_>)> {
     uses
 }
 
-/// The sources of a new workload's mounts of one kind, each with the node that has it.
+/// Returns the sources of a new workload's mounts of one kind, each with its node.
 fn mounted(draft: &Draft, kind: MountKind) -> Vec<(&str, Exclusive<'_>)> {
     let Some(node) = draft.mounts.node.as_deref() else { return Vec::new() };
     let mounts = draft.spec.containers.iter().flat_map(|containers| &containers.mounts);
     mounts.filter(|mount| mount.kind == kind).map(|mount| (node, Exclusive::Data(&mount.source))).collect()
 }
 
-/// The places of the changes, stage by stage.
+/// Returns the indices of the changes, grouped by stage.
 pub(super) fn find(changes: &[Change]) -> Vec<Vec<usize>> {
     let mut additions = Vec::new();
     for (place, change) in changes.iter().enumerate() {
@@ -51,22 +50,22 @@ pub(super) fn find(changes: &[Change]) -> Vec<Vec<usize>> {
     group(&additions)
 }
 
-/// Whether the workload of a change gets some of its links only in a later change.
+/// Returns whether this change defers some of its workload's links to a later change.
 pub(super) fn is_first_half(changes: &[Change], place: usize) -> bool {
     let is_second_half = |later: &Change| matches!(later.work, Work::Links(..)) && later.name == changes[place].name;
     changes[place + 1..].iter().any(is_second_half)
 }
 
-/// `additions` has the new workload of each change, and nothing for a change of another kind.
+/// `additions` has one entry per change: the new workload, or `None` for any other kind of change.
 fn group(additions: &[Option<&Draft>]) -> Vec<Vec<usize>> {
     let mut stages: Vec<Vec<usize>> = Vec::new();
     let mut stage_of: BTreeMap<&Name, usize> = BTreeMap::new();
     let mut stage_of_last_user: BTreeMap<(&str, Exclusive<'_>), usize> = BTreeMap::new();
-    // No workload may join a stage before this one.
+    // The first stage that can still accept workloads.
     let mut first_open = 0;
     for (place, addition) in additions.iter().enumerate() {
-        // The command of `--before-rollout` is not tried again. It may need all that is before it, and what follows may
-        // need its work.
+        // A `--before-rollout` command gets its own stage, because it is not retried. It may depend on all earlier
+        // changes, and later changes may depend on it.
         let Some(draft) = addition.filter(|draft| draft.spec.before_rollout.is_empty()) else {
             stages.push(vec![place]);
             first_open = stages.len();
@@ -81,7 +80,7 @@ fn group(additions: &[Option<&Draft>]) -> Vec<Vec<usize>> {
         }
         stages[stage].push(place);
         stage_of.insert(&draft.name, stage);
-        // A `host` mount shares its source, so it waits for nobody. But that source is then no other workload's data.
+        // A `host` mount is shared, so it never waits. A later workload that wants the source as its data must wait.
         for used in uses.into_iter().chain(mounted(draft, MountKind::Host)) {
             let last = stage_of_last_user.entry(used).or_default();
             *last = stage.max(*last);
@@ -99,7 +98,8 @@ mod tests {
 
     use super::*;
 
-    /// `a>b` is a new workload with a link to `b`, `a!` one with a command before its rollout, and `*` any other change.
+    /// Parses a test change: `a>b` is a new workload linked to `b`, `a!` has a pre-rollout command, `*` is anything
+    /// else.
     fn addition(word: &str) -> Option<Draft> {
         let mut names = word.trim_end_matches('!').split('>').map(|name| name.parse::<Name>().ok());
         let name = names.next()??;

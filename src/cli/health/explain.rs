@@ -1,4 +1,4 @@
-//! `postroad health explain`: why a server has its state.
+//! `postroad health explain`: explains a server's state.
 
 use std::time::Duration;
 
@@ -53,7 +53,7 @@ pub(super) fn text(page: &Mesh, server: &ServerHealth, style: Style) -> String {
         line("ends", clears.trim_start_matches("it ends "));
     }
     if let Some(node) = &server.node {
-        // MH-26. That takes minutes of silence, so its absence does not say that the node reports.
+        // MH-26. `no_data` is only set after minutes of silence, so its absence does not prove that the node is up.
         let silence = if server.no_data { ": no data, the agent does not answer" } else { "" };
         line("node", &format!("{node}{silence}"));
     }
@@ -78,7 +78,7 @@ pub(super) fn text(page: &Mesh, server: &ServerHealth, style: Style) -> String {
     lines.join("\n").trim_end().to_owned()
 }
 
-/// Why there is nothing to show of any prober.
+/// Explains why there are no probe results to show.
 fn nobody(page: &Mesh, server: &ServerHealth) -> String {
     match (&page.judged_by, &server.address) {
         (None, _) => "Only the leading control node has each node's probe results, and it did not answer",
@@ -92,7 +92,7 @@ fn matrix(now: WallTime, fresh: Duration, server: &ServerHealth, style: Style) -
     let mut table = Table::new(["from", "zone", "finds", "failing for", ">took", ">usually", "last error"]);
     let ms = |ms: Option<u32>| ms.map_or_else(|| "-".to_owned(), |ms| format!("{ms} ms"));
     let mut rows: Vec<(&String, &Sight)> = server.probers.iter().collect();
-    // Who does not reach it comes first, and who is silent last.
+    // Sort probers that cannot reach the server first, and probers without data last.
     rows.stable_sort_by_key(|(_, sight)| sight.opinion.map_or(u8::MAX, |opinion| u8::from(opinion != Opinion::Missed)));
     for (name, sight) in rows {
         table.row([
@@ -108,7 +108,7 @@ fn matrix(now: WallTime, fresh: Duration, server: &ServerHealth, style: Style) -
     table.render(style)
 }
 
-/// What a server's own node says of its service, which is no vote.
+/// Describes the local check by the server's own node, which does not count as a vote.
 fn own(sight: &Sight, fresh: Duration) -> String {
     let age = Duration::from_millis(sight.age_ms);
     if age > fresh {
@@ -117,7 +117,7 @@ fn own(sight: &Sight, fresh: Duration) -> String {
     if sight.error.is_some() { "own check fails" } else { "runs" }.to_owned()
 }
 
-/// What a prober has found, in a few words.
+/// Summarizes a prober's result.
 fn finds(sight: &Sight) -> String {
     let found = match sight.opinion {
         None => return format!("no data for {}", duration(Duration::from_millis(sight.age_ms))),
@@ -130,7 +130,7 @@ fn finds(sight: &Sight) -> String {
     notes.into_iter().filter(|(applies, _)| *applies).fold(found.to_owned(), |text, (_, note)| text + note)
 }
 
-/// What does not fit into a table: whose claims do not count, and certificates that end.
+/// Returns the notes below the table: probers whose votes are ignored, and certificates that expire soon.
 fn notes(now: WallTime, server: &ServerHealth) -> Vec<String> {
     let doubt = |(name, sight): (&String, &Sight)| Some(format!("Not counted: {name}, {}", sight.doubt.as_ref()?));
     let doubts = server.probers.iter().filter_map(doubt);

@@ -1,4 +1,4 @@
-//! `postroad health route list|show|watch`: the servers that clients connect to, as this node knows them.
+//! `postroad health route list|show|watch`: shows this node's view of the servers that clients connect to.
 
 use std::collections::BTreeMap;
 
@@ -13,12 +13,12 @@ use postroad_host::output::{errors::Failure, result::Output, table::Table};
 use super::{mark_if_stale, watch};
 use crate::cli::Context;
 
-/// List routes and their servers, and keep a server list current for nginx, HAProxy and others
+/// List routes and their servers, or keep a server list up to date for nginx, HAProxy and others
 #[derive(Debug, Args)]
 #[command(after_help = "Example: postroad health route show web\n\n\
                         A route is a named group of servers that clients choose from. Every node knows all routes, \
-                        even while no control node answers. Unreachable servers are left out, unless the route has \
-                        no better server.")]
+                        even while no control node is reachable. Unreachable servers are excluded, unless the route \
+                        has no healthier server.")]
 pub(super) struct Command {
     #[command(subcommand)]
     verb: Verb,
@@ -26,16 +26,16 @@ pub(super) struct Command {
 
 #[derive(Debug, Subcommand)]
 enum Verb {
-    /// List all routes, each with the servers that clients are given
+    /// List all routes with the servers that are offered to clients
     #[command(after_help = "Example: postroad health route list")]
     List,
-    /// Show the servers that clients are given for a route, preferred servers first
+    /// Show the servers that a route offers to clients, preferred servers first
     #[command(after_help = "Example: postroad health route show web")]
     Show {
         /// The route's name
         route: Name,
     },
-    /// Write a route's servers to a file, or run a command, whenever they change
+    /// Write a route's servers to a file or run a command whenever they change
     Watch(watch::Watch),
 }
 
@@ -77,7 +77,7 @@ fn table(routes: &BTreeMap<String, Vec<RouteServer>>, answer: &Output) -> Table 
     table
 }
 
-/// The state of a server that clients get.
+/// Describes the state of a server in a route.
 fn state(server: &RouteServer) -> String {
     match server.verdict {
         Some(verdict) => format!("{}, and no server of the route is better", verdict.as_str()),

@@ -1,4 +1,4 @@
-//! `postroad health server add|set|list|show|remove`: the servers that clients connect to.
+//! `postroad health server add|set|list|show|remove`: manages the health-checked servers that clients connect to.
 
 use clap::{Arg, Args, Subcommand};
 use postroad_api::{
@@ -24,7 +24,7 @@ use crate::cli::{
     read,
 };
 
-/// Add, change, list, show and remove servers
+/// Manage health-checked servers
 #[derive(Debug, Args)]
 #[command(after_help = "Example: postroad health server list")]
 pub(super) struct Command {
@@ -34,38 +34,36 @@ pub(super) struct Command {
 
 #[derive(Debug, Subcommand)]
 enum Verb {
-    /// Add a server, which the nodes then probe with the protocol of its clients
-    #[command(
-        after_help = "Example: postroad health server add web-1 --address web-1.example.com:443 --probe https --path \
-                      /health --on web-1 --route web\n\n\
-                      A server need not run Postroad. In that case leave out --on, and give its failure domain with \
-                      --host, --power and --network, and its --zone."
-    )]
+    /// Add a server for the nodes to probe, using the same protocol as its clients
+    #[command(after_help = "Example: postroad health server add web-1 --address web-1.example.com:443 --probe https \
+                      --path /health --on web-1 --route web\n\n\
+                      The server does not have to run Postroad. If it does not, omit --on, describe its failure \
+                      domain with --host, --power and --network, and set its --zone.")]
     Add {
         /// The server's name
         server: Name,
         #[command(flatten)]
         flags: Parsed<Add>,
     },
-    /// Change a server; values that you do not give stay as they are
+    /// Change a server, keeping the settings that you do not specify
     #[command(after_help = "Example: postroad health server set web-1 --address 192.0.2.7:443 --no-route beta\n\n\
-                            An empty value clears a setting, as in --path=")]
+                            To clear a setting, pass an empty value, as in --path=")]
     Set {
         /// The server's name
         server: Name,
         #[command(flatten)]
         flags: Parsed<Set>,
     },
-    /// List the servers' definitions; postroad health shows their states
+    /// List server definitions (for their current states, use postroad health)
     #[command(after_help = "Example: postroad health server list")]
     List,
-    /// Show one server's definition
+    /// Show a server's definition
     #[command(after_help = "Example: postroad health server show web-1")]
     Show {
         /// The server's name
         server: Name,
     },
-    /// Remove a server: it leaves its routes and is no longer probed
+    /// Remove a server from its routes and stop probing it
     #[command(after_help = "Example: postroad health server remove web-1 --yes")]
     Remove {
         /// The server's name
@@ -89,7 +87,7 @@ impl arguments::Table for Add {
 struct Set;
 
 impl arguments::Table for Set {
-    /// The removals come last in the help.
+    /// Lists the removal flags last in the help.
     fn arguments() -> Vec<Arg> {
         let mut all = verbs::for_add(&FIELDS);
         all.extend(FIELDS.iter().filter_map(arguments::removal));
@@ -122,7 +120,7 @@ fn add(context: &Context, name: &Name, given: &Given) -> Result<Output, Failure>
     Ok(output)
 }
 
-/// What happens to a server, in a sentence.
+/// Summarizes how a server is probed and which routes it serves.
 fn summary(spec: &ServerSpec) -> String {
     let Some(address) = &spec.address else {
         return "its node only probes other servers, and clients do not connect to it".to_owned();
@@ -133,7 +131,7 @@ fn summary(spec: &ServerSpec) -> String {
     format!("other nodes probe {address} over {}, {routes}{checker}", spec.probe.protocol)
 }
 
-/// How its own node checks it.
+/// Describes the local check by the server's own node.
 fn local_check(name: &Name, spec: &ServerSpec) -> Option<String> {
     let node = spec.node.as_ref()?;
     Some(match (&spec.local, &spec.address) {
@@ -165,7 +163,7 @@ fn set(context: &Context, name: &Name, given: &Given) -> Result<Output, Failure>
     Ok(output)
 }
 
-/// The flags that turn one server into another.
+/// Formats the flags that change `from` into `to`.
 fn flags(from: &ServerSpec, to: &ServerSpec) -> String {
     verbs::written(&server::arguments(from, to))
 }
@@ -228,7 +226,7 @@ mod tests {
         command: Command,
     }
 
-    /// A server after the flags of a command.
+    /// Applies command-line flags to a server.
     fn after(before: &ServerSpec, flags: &str) -> ServerSpec {
         let line = format!("server set web-1 {flags}");
         let Verb::Set { server, flags } = Line::parse_from(line.split_whitespace()).command.verb else {

@@ -1,4 +1,4 @@
-//! `postroad health route watch`: hands the servers of a route to a program that knows nothing of Postroad.
+//! `postroad health route watch`: passes a route's servers to a program that has no Postroad integration.
 
 use std::{
     fs::{self, File, Permissions},
@@ -26,45 +26,45 @@ use serde_json::json;
 
 use crate::cli::{Context, read};
 
-/// How long a request waits for a change; the API allows no more.
+/// The long-poll timeout. This is the maximum that the API allows.
 const WAIT: Duration = Duration::from_secs(30);
 
-/// The pause before a node that did not answer is asked again: it may just restart.
+/// The delay before retrying an unreachable node, which may just be restarting.
 const ASK_AGAIN: Duration = Duration::from_secs(2);
 
-/// How long the command may take: a reload that takes longer hangs.
+/// The timeout for the command. A reload that takes longer is considered hung.
 const COMMAND_TIMEOUT: Duration = Duration::from_mins(1);
 
-/// The pause after a failure of the file or the command. It doubles up to [`TRY_AGAIN_MAX`].
+/// The initial backoff after writing the file or running the command fails. It doubles up to [`TRY_AGAIN_MAX`].
 const TRY_AGAIN: Duration = Duration::from_secs(5);
 
-/// The longest such pause: somebody may have mended it.
+/// The maximum backoff, so that a fix is picked up reasonably soon.
 const TRY_AGAIN_MAX: Duration = Duration::from_mins(5);
 
-/// What a template may name.
+/// The placeholders that a template can use.
 const FIELDS: [&str; 5] = ["{name}", "{address}", "{host}", "{port}", "{marked}"];
 
 /// `watch`
 #[derive(Debug, Args)]
 #[command(after_help = "Example: postroad health route watch web --file /etc/nginx/web.servers\n\n\
                         For nginx, add --template 'server {address};' --exec 'systemctl reload nginx' and include \
-                        the file in an upstream.\n\n\
-                        The watch runs until it is stopped, and prints a line for each change. While the node does \
-                        not answer, the last list stays in place. A list is never empty: if all servers of a route \
-                        are unhealthy, it holds the best of them.\n\n\
-                        The --exec command gets the list on standard input, the addresses in $POSTROAD_SERVERS and \
-                        the route in $POSTROAD_ROUTE. It also runs once at the start. If it fails or takes longer \
-                        than a minute, it is retried after a pause.")]
+                        the file in an upstream block.\n\n\
+                        The command runs until you stop it, and prints a line for each change. While the node is \
+                        unreachable, the last list stays in place. The list is never empty: if all servers in a \
+                        route are unhealthy, it contains the healthiest ones.\n\n\
+                        The --exec command receives the list on standard input, the addresses in $POSTROAD_SERVERS \
+                        and the route in $POSTROAD_ROUTE. It also runs once at startup. If it fails or takes longer \
+                        than a minute, it is retried after a delay.")]
 pub(super) struct Watch {
     /// The route's name
     route: Name,
-    /// Write the list to this file, replacing the whole file each time
+    /// Write the list to this file, replacing it atomically on each change
     #[arg(long, value_name = "FILE")]
     file: Option<PathBuf>,
-    /// Run this command with sh -c after each change, once the file is written
+    /// Run this command with sh -c after each change, after the file is written
     #[arg(long, value_name = "COMMAND")]
     exec: Option<String>,
-    /// The line for each server, with {name}, {address}, {host}, {port} and {marked} (true or false)
+    /// The template for each server's line, with {name}, {address}, {host}, {port} and {marked} (true or false)
     #[arg(long, value_name = "TEXT", default_value = "{address}", value_parser = template)]
     template: String,
     /// Write the file and run the command once, then exit
@@ -83,7 +83,7 @@ fn template(text: &str) -> Result<String, String> {
     }
 }
 
-/// The list as it is written: a line for each server.
+/// Renders the list with one line per server.
 fn render(template: &str, servers: &[RouteServer]) -> String {
     let line = |server: &RouteServer| {
         let (host, port) = server.address.rsplit_once(':').unwrap_or((server.address.as_str(), ""));
@@ -96,20 +96,20 @@ fn render(template: &str, servers: &[RouteServer]) -> String {
     servers.iter().map(line).collect()
 }
 
-/// What a watch remembers.
+/// The state of a running watch.
 #[derive(Default)]
 struct Progress {
-    /// The tag of the last answer.
+    /// The tag of the last response.
     tag: String,
-    /// The newest list.
+    /// The latest server list.
     newest: Option<ServedRoute>,
-    /// What was handed on, as text.
+    /// The rendered list that was last delivered successfully.
     done: Option<String>,
-    /// When what has failed is tried again, and the pause before that.
+    /// The time of the next retry after a failure, and the current backoff.
     again: Option<(Instant, Duration)>,
-    /// Why the node did not answer last, so that it is said once.
+    /// The last request error, kept so that it is only printed once.
     silent: Option<String>,
-    /// Whether the last answer had stale verdicts, so that it is said once.
+    /// Whether the last response had stale verdicts, kept so that the warning is only printed once.
     is_stale: bool,
 }
 
@@ -122,7 +122,8 @@ impl Watch {
             match self.ask(context, &client, &mut progress) {
                 Ok(()) if was_silent => warn("the node answers again"),
                 Ok(()) => {}
-                // A wrong name is told at once. Later the route may be gone for a moment, as while a server is replaced.
+                // Fail immediately on an unknown route. Later on, the route may briefly disappear, for example while a
+                // server is replaced.
                 Err(failure) if self.once || (progress.newest.is_none() && failure.kind == Kind::NotFound) => {
                     return Err(failure);
                 }
@@ -146,8 +147,7 @@ impl Watch {
                 Ok(()) => {
                     progress.done = Some(text);
                     progress.again = None;
-                    // Without a file or a command, printing is the only job. So the watch ends once its output is
-                    // closed.
+                    // Without a file or a command, printing is the only job, so exit when stdout is closed.
                     if say(&newest, context.global.json).is_err() && self.file.is_none() && self.exec.is_none() {
                         return Ok(Output::default());
                     }
@@ -161,10 +161,10 @@ impl Watch {
         }
     }
 
-    /// Waits for another list, until something else is to be done.
+    /// Waits until the list changes or the next retry is due.
     fn ask(&self, context: &Context, client: &Client, progress: &mut Progress) -> Result<(), Failure> {
         let pause = progress.again.map(|(at, _)| at.saturating_duration_since(Instant::now()));
-        // Rounded up, so that the time is over when the node answers.
+        // Round up, so that the retry is due by the time the node responds.
         let wait = pause.map_or(WAIT, |pause| WAIT.min(pause + Duration::from_secs(1))).as_secs();
         let request = endpoint::ROUTE_SHOW.request(&self.route).query("wait", &wait.to_string());
         let answer = context.block_on(client.fetch_changed(&request, &progress.tag))?;
@@ -180,7 +180,7 @@ impl Watch {
         }
         progress.is_stale = is_stale;
         if newest.servers.is_empty() {
-            // A route without servers does not exist: whatever this means, clients keep what they have (MH-21).
+            // An empty route should not exist. Whatever the cause, clients keep their current list (MH-21).
             return Err(Failure::failed("ROUTE_EMPTY", format!("the node knows no server of route {}", self.route)));
         }
         if progress.newest.as_ref() != Some(&newest) {
@@ -202,11 +202,11 @@ impl Watch {
 }
 
 fn warn(text: &str) {
-    // If standard error is closed, nobody wants to know.
+    // Ignore the error if stderr is closed.
     let _ = writeln!(io::stderr(), "{text}");
 }
 
-/// A change in a line.
+/// Formats a route's servers as one line.
 fn said(route: &ServedRoute) -> String {
     let servers: Vec<String> =
         route.servers.iter().map(|server| format!("{} {}", server.name, server.address)).collect();
@@ -221,7 +221,7 @@ fn say(route: &ServedRoute, json: bool) -> io::Result<()> {
     writeln!(io::stdout(), "{line}")
 }
 
-/// Replaces a file at once: whoever reads it meanwhile gets the old or the new list.
+/// Replaces a file atomically, so that readers see either the old or the new list.
 fn replace(path: &Path, text: &str) -> io::Result<()> {
     let mode = fs::metadata(path).map_or(0o644, |known| known.permissions().mode());
     let mut aside = path.as_os_str().to_owned();
@@ -233,18 +233,18 @@ fn replace(path: &Path, text: &str) -> io::Result<()> {
     fs::rename(&aside, path)
 }
 
-/// Runs the command and waits for its end. If that takes too long, it and all that it has started are killed.
+/// Runs the command and waits for it to exit. On timeout, kills its whole process group.
 fn execute(command: &str, route: &ServedRoute, text: &str, timeout: Duration) -> Result<(), Failure> {
     let failed = |what: String| Failure::failed("COMMAND_FAILED", format!("the command {command:?} {what}"));
     let start = || -> io::Result<_> {
-        // A file in memory: a pipe would have to be filled while the command runs.
+        // Use an in-memory file, because a pipe would have to be written while the command runs.
         let mut input = File::from(memfd_create("servers", MemfdFlags::CLOEXEC)?);
         input.write_all(text.as_bytes())?;
         input.rewind()?;
         let addresses: Vec<&str> = route.servers.iter().map(|server| server.address.as_str()).collect();
         let mut shell = Command::new("/bin/sh");
         shell.args(["-c", command]).stdin(input).process_group(0);
-        // Standard output has a line a change, and nothing else.
+        // Redirect the command's output to stderr, so that stdout has exactly one line per change.
         shell.stdout(Stdio::from(io::stderr().as_fd().try_clone_to_owned()?));
         shell.env("POSTROAD_ROUTE", &route.route).env("POSTROAD_SERVERS", addresses.join(" ")).spawn()
     };
@@ -260,7 +260,7 @@ fn execute(command: &str, route: &ServedRoute, text: &str, timeout: Duration) ->
         }
     }
     if let Some(group) = Pid::from_raw(child.id().cast_signed()) {
-        // It may have ended just now.
+        // The process may have just exited.
         let _ = kill_process_group(group, Signal::KILL);
     }
     let _ = child.wait();
@@ -328,7 +328,7 @@ mod tests {
         run(&command, COMMAND_TIMEOUT).unwrap();
         assert_eq!(fs::read_to_string(&out).unwrap(), "web 10.0.0.1:443 [2001:db8::7]:443\nlisted\n");
         assert!(run("exit 3", COMMAND_TIMEOUT).unwrap_err().message.contains("exit status: 3"));
-        // What the shell has started ends too.
+        // The shell's child processes are killed too.
         let began = Instant::now();
         let late = run("sleep 60; true", Duration::from_millis(100)).unwrap_err();
         assert!(late.message.contains("killed") && began.elapsed() < Duration::from_secs(30), "{late}");

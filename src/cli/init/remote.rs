@@ -1,8 +1,8 @@
-//! Founds a cluster on another host, while the authority stays on the operator's machine.
+//! Creates a cluster on a remote host while the authority stays on the operator's machine.
 //!
-//! The host runs `postroad control found`. It writes a line with its public keys, reads a line with their certificates,
-//! and ends with its result. It stores nothing before it has the certificates, so either side may be cut off at any time.
-//! For a restore, it first reads a line with the backup.
+//! The host runs `postroad control found`. It writes one line with its public keys, reads one line with their
+//! certificates, and then prints its result. For a restore, it first reads one line with the backup. The host stores
+//! nothing until it has the certificates, so the connection can safely drop at any time.
 
 use std::{
     io::{self, BufRead, BufReader, Read, Write},
@@ -37,17 +37,17 @@ use crate::{
     cli::{Context, backup::file, host_port, passphrase},
 };
 
-/// What either side reads at most. Two certificates take a few kilobytes, and a login's banner some more.
+/// The read limit for both sides. Two certificates take a few kilobytes, and a login banner may add some more.
 const BYTES_MAX: u64 = 1 << 20;
 
-/// The operator's answer to the host's keys.
+/// The operator's response to the host's keys.
 #[derive(Serialize, Deserialize)]
 struct Certificates {
     authority: Vec<u8>,
     issuer: IssuerRecord,
 }
 
-/// Opens the authority in `file`, or creates it there. It is on disk before any host knows it.
+/// Opens the authority in `file`, or creates it there. A new authority is saved before any host learns of it.
 pub(crate) fn open_or_create(
     cluster: &Name,
     file: &Path,
@@ -65,7 +65,7 @@ pub(crate) fn open_or_create(
     let authority = Authority::create(cluster, &SystemEntropy, now())
         .map_err(|error| Failure::failed(error.code(), error.to_string()))?;
     let sealed = authority.seal(&passphrase, super::ROUNDS, &SystemEntropy);
-    // Only now, so that an interruption during the slow sealing leaves no empty file.
+    // Create the file only after the slow encryption, so that an interruption does not leave an empty file.
     super::write(&mut super::create(file, "--authority")?, &sealed, file).map_err(|error| {
         let _ = std::fs::remove_file(file);
         Failure::failed("AUTHORITY_UNWRITTEN", format!("could not write the authority to {}: {error}", file.display()))
@@ -73,7 +73,7 @@ pub(crate) fn open_or_create(
     Ok(authority)
 }
 
-/// The arguments of `postroad` on the host.
+/// Returns the arguments for `postroad` on the host.
 pub(crate) fn arguments(authority: &Authority, name: &Name, advertise: &str) -> Vec<String> {
     let cluster = authority.cluster().as_str();
     let fingerprint = authority.fingerprint().to_string();
@@ -81,8 +81,9 @@ pub(crate) fn arguments(authority: &Authority, name: &Name, advertise: &str) -> 
     ["control", "found", cluster].into_iter().chain(flags).map(str::to_owned).collect()
 }
 
-/// Runs `command`, which starts `postroad` with [`arguments`] on the host, and certifies that host's keys. A host that
-/// belongs to this authority's cluster already is left as it is. With a backup, the arguments need `--off` too.
+/// Runs `command`, which must start `postroad` with [`arguments`] on the host, and certifies the host's keys. A host
+/// that already belongs to this authority's cluster is left unchanged. With a backup, the arguments must include
+/// `--off`.
 pub(crate) fn found(
     mut command: process::Command,
     authority: &Authority,
@@ -95,7 +96,7 @@ pub(crate) fn found(
     let mut child = spawned.map_err(|error| cut_off(format!("{}: {error}", command.get_program().display())))?;
     let result =
         child.stdin.take().zip(child.stdout.take()).and_then(|(to, from)| certify(from, to, authority, backup));
-    // Both pipes are closed by now, which ends the host's side.
+    // Both pipes are closed by now, which makes the remote command exit.
     let status = child.wait().map_err(|error| cut_off(error.to_string()))?;
     match result {
         Some(Err(failure)) if status.code() == Some(Kind::Refused.exit_status().into()) => {
@@ -106,7 +107,7 @@ pub(crate) fn found(
     }
 }
 
-/// The operator's side. There is no result if the host's output ends early.
+/// The operator's side of the exchange. Returns `None` if the host's output ends early.
 fn certify(
     from: impl Read,
     mut to: impl Write,
@@ -114,16 +115,16 @@ fn certify(
     backup: Option<&BackupDocument>,
 ) -> Option<Result<(), Failure>> {
     if let Some(backup) = backup {
-        // A host that stops reading says why.
+        // Ignore write errors. A host that stops reading reports its own error.
         let _ = to.write_all(format!("{}\n", json!(backup)).as_bytes());
     }
-    // One set of keys is certified, whatever the host asks for.
+    // Certify only one set of keys, even if the host sends more.
     let mut to = Some(to);
     for line in BufReader::new(from.take(BYTES_MAX)).split(b'\n') {
         // A login shell may print its own lines.
         let Ok(said) = serde_json::from_slice::<Value>(&line.ok()?) else { continue };
         if let Ok(keys) = ControlKeys::deserialize(&said["keys"]) {
-            // The number of a restored node follows from its host's clock.
+            // A restored node derives its id from its host's clock.
             let node = if backup.is_some() { keys.node } else { FirstKeys::NODE };
             let keys = ControlKeys { node, ..keys };
             let issuer = match authority.certify(&keys, now(), &SystemEntropy) {
@@ -143,7 +144,7 @@ fn certify(
     None
 }
 
-/// The host's side.
+/// The host's side of the exchange.
 #[derive(Debug, Args)]
 pub(crate) struct Found {
     /// The cluster's name
@@ -152,13 +153,13 @@ pub(crate) struct Found {
     /// This node's name
     #[arg(long, value_name = "NAME")]
     name: Name,
-    /// The address at which other nodes reach this one
+    /// The address at which other nodes reach this node
     #[arg(long, value_name = "HOST:PORT", value_parser = host_port)]
     advertise: String,
     /// The fingerprint of the authority
     #[arg(long, value_name = "HEX")]
     fingerprint: String,
-    /// Begin from the backup on standard input, in which the host of this node is off; repeat for each
+    /// Restore from the backup on standard input, and declare this node's host switched off (can be repeated)
     #[arg(long, value_name = "NODE")]
     off: Vec<Name>,
 }
@@ -191,7 +192,7 @@ impl Found {
 
     async fn restore(&self, opened: &boot::OpenedNode) -> Result<(), Failure> {
         let mut line = Vec::new();
-        // Whatever has arrived of a line that was cut off is no backup.
+        // Ignore read errors, because a truncated line fails to decode below.
         let _ = io::stdin().lock().take(BACKUP_BYTES_MAX as u64).read_until(b'\n', &mut line);
         let (_, backup) = file::decode(&line, "the input")?;
         if !backup.state.authorities.iter().any(|known| self.is_authority(known)) {
@@ -213,7 +214,7 @@ impl Found {
 
     fn ask(&self, keys: &ControlKeys) -> Result<Certificates, Failure> {
         let mut line = String::new();
-        // The first line end closes whatever a login shell has printed.
+        // The leading newline terminates any partial line from a login shell.
         let asked = writeln!(io::stdout(), "\n{}", json!({ "keys": keys }));
         let read = asked.and_then(|()| io::stdin().lock().take(BYTES_MAX).read_line(&mut line));
         let certificates = read.ok().and_then(|_| serde_json::from_str::<Certificates>(&line).ok());

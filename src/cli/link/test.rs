@@ -1,5 +1,5 @@
-//! `postroad link test`: a link's latency and throughput, and the stall of a flow when its relay dies, in numbers and a
-//! picture.
+//! `postroad link test`: measures a link's latency and throughput, and charts how long a flow stalls when its relay
+//! fails.
 
 use std::time::{Duration, Instant};
 
@@ -13,25 +13,25 @@ use serde_json::{Map, Value};
 
 use crate::cli::{Context, confirm, milliseconds, read};
 
-/// The time between two steps of the progress bar.
+/// The update interval of the progress bar.
 const STEP_EVERY: Duration = Duration::from_millis(100);
-/// How much of the time around a death the picture shows, before and after it.
+/// The time that the chart covers before and after the relay failure.
 const PICTURE_BEFORE_US: u64 = 200_000;
 const PICTURE_AFTER_US: u64 = 600_000;
-/// Columns of the picture.
+/// The width of the chart.
 const COLUMNS: usize = 80;
-/// What round trips look like, each twice as long as the one before.
+/// The bars of the chart. Each stands for twice the round-trip time of the previous one.
 const BARS: [char; 8] = ['▁', '▂', '▃', '▄', '▅', '▆', '▇', '█'];
 
-/// The command.
+/// The arguments of `link test`.
 #[derive(Debug, Args)]
 pub(super) struct Trial {
     /// The link's name
     name: String,
-    /// How long each measurement runs, in seconds, 1 to 30
+    /// The duration of each measurement, from 1 to 30 seconds
     #[arg(long, value_name = "SECONDS", default_value_t = 5, value_parser = clap::value_parser!(u32).range(1..=30))]
     seconds: u32,
-    /// Drop this node's packets to and from the relay in use for 2.5 s, as if it had died
+    /// Simulate a relay failure by dropping this node's packets to and from the active relay for 2.5 s
     #[arg(long)]
     kill_relay: bool,
     /// Do not ask for confirmation
@@ -53,7 +53,7 @@ impl Trial {
         let mut part = |kind: &str, words: &str, seconds: u32| {
             let answer = self.part(context, &progress, kind, words, seconds)?;
             data.insert(kind.to_owned(), answer.data.clone());
-            // Each part names the link's problems as they are by then.
+            // Keep only the latest warnings, because each response lists the link's current problems.
             warnings.clone_from(&answer.warnings);
             Ok::<Output, Failure>(answer)
         };
@@ -70,7 +70,7 @@ impl Trial {
         Ok(Output::new(Value::Object(data), lines.join("\n")).warn(warnings))
     }
 
-    /// One part, with a progress bar.
+    /// Runs one measurement and shows a progress bar.
     fn part(
         &self,
         context: &Context,
@@ -144,7 +144,7 @@ fn describe_relay_loss(loss: &RelayLoss) -> String {
     )
 }
 
-/// The round trips around the death as bars: the lowest is the shortest, and each step is twice as long.
+/// Charts the round-trip times around the relay failure, on a log2 scale that starts at the shortest time.
 fn picture(loss: &RelayLoss) -> Vec<String> {
     let beat = loss.interval_us.max(1);
     let from = loss.loss_at.saturating_sub(PICTURE_BEFORE_US / beat) as usize;

@@ -15,7 +15,7 @@ use postroad_cluster::{
 use postroad_host::config::media::table::{relay_settings, settings};
 use serde::Serialize;
 
-/// A line for each difference between two tables.
+/// Returns one line for each difference between two tables.
 pub(super) fn table_changes(old: &Table, new: &Table) -> Vec<String> {
     let keys = settings(old).into_iter().zip(settings(new));
     let mut lines: Vec<_> =
@@ -26,7 +26,7 @@ pub(super) fn table_changes(old: &Table, new: &Table) -> Vec<String> {
     lines
 }
 
-/// The same, and then for each in the findings.
+/// Like [`table_changes`], followed by the differences in health and load.
 pub(super) fn changes(before: &MediaVersion, after: &MediaVersion) -> Vec<String> {
     let mut lines = table_changes(&before.table, &after.table);
     let old = &before.findings;
@@ -42,7 +42,7 @@ fn changed(what: &str, old: &str, new: &str) -> Option<String> {
     (old != new).then(|| format!("{what} is {new}, was {old}"))
 }
 
-/// Every key of two maps, with its value in each.
+/// Iterates over the union of two maps' keys, with the value from each map.
 fn pairs<'a, K: Ord, V>(
     old: &'a BTreeMap<K, V>,
     new: &'a BTreeMap<K, V>,
@@ -85,20 +85,20 @@ fn health(findings: &Findings, relay: &Name) -> String {
     }
 }
 
-/// A namespace in use that gets another relay.
+/// An active namespace that moves to another relay.
 #[derive(Debug, Serialize)]
 pub(super) struct Move {
     pub(super) namespace: Namespace,
     pub(super) from: Name,
-    /// Nothing if all relays are down.
+    /// `None` if all relays are down.
     pub(super) to: Option<Name>,
     pub(super) viewers: u32,
     pub(super) reason: String,
 }
 
-/// Those of the namespaces in use that the versions place differently.
+/// Returns the active namespaces that the two versions place on different relays.
 pub(super) fn moves(before: &MediaVersion, after: &MediaVersion, in_use: &[NamespaceLoad]) -> Vec<Move> {
-    // A prefix that is announced at all relays has none to leave.
+    // A prefix that is announced at all relays does not move.
     let placed = in_use.iter().filter(|load| load.viewers > 0 || !after.table.splits(&load.namespace));
     let moved = placed.filter_map(|load| {
         let [old, new] = [before, after].map(|published| published.findings.place(&published.table, &load.namespace));

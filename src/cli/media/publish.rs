@@ -1,5 +1,5 @@
-//! `postroad media publish|restore`: shows the changes, the namespaces that move, and which balancers have the new
-//! table.
+//! `postroad media publish|restore`: publishes a table, and shows the changes, the namespaces that move, and the
+//! balancers that have received it.
 
 use std::{
     collections::BTreeMap,
@@ -26,13 +26,13 @@ use super::{
 };
 use crate::cli::Context;
 
-/// How long balancers are waited for. One that is connected takes a fraction of a second.
+/// How long to wait for the balancers. A connected balancer takes a fraction of a second.
 const ARRIVAL_TIMEOUT: Duration = Duration::from_secs(4);
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 pub(super) fn run(context: &Context, request: &MediaPublish) -> Result<Output, Failure> {
-    // The namespaces are read first, because they have moved already once the table is published.
+    // Read the namespaces first, because they move as soon as the table is published.
     let in_use = of_leader(context).map(|status| status.namespaces);
     let (MediaChange { before, after }, mut output) = context.call(endpoint::MEDIA_PUBLISH.with(request))?;
     let previous = before.as_ref().map(|before| before.version);
@@ -73,7 +73,7 @@ pub(super) fn run(context: &Context, request: &MediaPublish) -> Result<Output, F
     Ok(Output { human: lines.join("\n"), ..output })
 }
 
-/// What is allowed, and seldom meant.
+/// Warns about changes that are valid but usually unintended.
 fn warnings(before: &MediaVersion, after: &MediaVersion, is_dry_run: bool) -> impl Iterator<Item = String> {
     let old = &before.table;
     let new = &after.table;
@@ -108,7 +108,7 @@ fn warnings(before: &MediaVersion, after: &MediaVersion, is_dry_run: bool) -> im
     all.into_iter().filter_map(|(applies, warning)| applies.then_some(warning))
 }
 
-/// The relays that a balancer does not reach.
+/// Returns the relays that a balancer cannot reach, each with a warning.
 fn unreached(balancer: &Name, report: &BalancerReport) -> impl Iterator<Item = (Name, String)> {
     let down = report.relays.iter().filter(|(_, health)| health.state == RelayState::Down);
     down.map(move |(relay, health)| {
@@ -134,16 +134,16 @@ fn describe_moves(context: &Context, moves: Option<&[Move]>, is_dry_run: bool) -
     format!("These namespaces {verb}:\n{}", table.render(context.style).trim_end())
 }
 
-/// How far a version has come.
+/// The progress of a version's rollout.
 struct Rollout {
     arrived: Vec<Name>,
     missing: Vec<Name>,
-    /// What balancers refuse or do not reach, and why.
+    /// What the balancers rejected or cannot reach, and why.
     problems: Vec<String>,
 }
 
 impl Rollout {
-    /// Waits until every balancer has the version and a confirmation, and has tried every relay.
+    /// Waits until every balancer has received the version and a confirmation, and has probed every relay.
     fn wait(context: &Context, published: &MediaVersion) -> Self {
         let deadline = Instant::now() + ARRIVAL_TIMEOUT;
         loop {

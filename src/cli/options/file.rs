@@ -1,4 +1,5 @@
-//! A resource as a TOML file. Its keys follow from the table of its options, so a file says what flags say.
+//! Reads a resource from a TOML file. The keys are derived from the resource's option table, so files and flags are
+//! equivalent.
 
 pub(in crate::cli) mod schema;
 mod values;
@@ -20,43 +21,43 @@ use postroad_host::config::{
 use self::schema::{Parts, derived_key, name_key};
 use super::verbs::address;
 
-/// How much of a wrong value an error repeats.
+/// The maximum length of an invalid value that is quoted in an error.
 const SHOWN_CHARS_MAX: usize = 100;
 
-/// The most options of a table whose schema is made at run time.
+/// The maximum number of options in a table whose schema is built at run time.
 const DERIVED_KEYS_MAX: usize = 64;
 
-/// How the files of one kind of resource are read and written.
+/// The file format for one kind of resource.
 pub(in crate::cli) struct Form<R> {
-    /// The section of all keys that are not sections themselves.
+    /// The main section, which holds all keys that are not sections themselves.
     pub(in crate::cli) section: &'static str,
     pub(in crate::cli) schema: &'static Schema,
-    /// In the order of a file.
+    /// The options, in file order.
     pub(in crate::cli) fields: Vec<Field<R>>,
 }
 
-/// One value that a file gives a flag.
+/// One flag value from a file.
 #[derive(Clone, Debug)]
 pub(in crate::cli) struct Said {
     pub(in crate::cli) flag: &'static str,
-    /// A path is joined to the file's directory.
+    /// The value. Paths are resolved against the file's directory.
     pub(in crate::cli) value: String,
-    /// Whether the value begins with the name of a node.
+    /// Whether the value starts with a node name.
     is_about_node: bool,
     is_path: bool,
-    /// With its section, as `workload.port`.
+    /// The full key, such as `workload.port`.
     key: String,
     span: Range<usize>,
 }
 
 impl Said {
-    /// The node that the value names, if it names one.
+    /// Returns the node that the value refers to, if any.
     pub(in crate::cli) fn node(&self) -> Option<&str> {
         self.value.split('=').next().filter(|node| self.is_about_node && *node != "any")
     }
 }
 
-/// A file that was read. It keeps the place of each value, for the errors that only the cluster's state shows.
+/// A parsed file. It keeps each value's location, for errors that are only found by comparing with the cluster.
 #[derive(Clone, Debug)]
 pub(in crate::cli) struct Source {
     pub(in crate::cli) path: PathBuf,
@@ -65,14 +66,15 @@ pub(in crate::cli) struct Source {
     pub(in crate::cli) said: Vec<Said>,
     pub(in crate::cli) errors: Vec<ConfigError>,
     section: &'static str,
-    /// The keys of the section that are there, valid or not.
+    /// The locations of the keys that are present, whether valid or not.
     spans: values::Spans,
-    /// Whether it could be read by its schema. Otherwise a key may only seem to be missing.
+    /// Whether the file matched its schema. If not, a key that appears to be missing may just be unreadable.
     is_read: bool,
 }
 
 impl<R: Default> Form<R> {
-    /// The form of a table whose options need not declare keys. Make it once, since its schema is never freed.
+    /// Builds a form, deriving a key for each option that declares none. Call this only once, because it leaks the
+    /// schema.
     pub(in crate::cli) fn derived(section: &'static str, is_named: bool, fields: &[Field<R>]) -> Self {
         let mut fields = fields.to_vec();
         for field in &mut fields {
@@ -87,9 +89,9 @@ impl<R: Default> Form<R> {
         Self { section, schema: Box::leak(Box::new(parts.schema(""))), fields }
     }
 
-    /// Reads `text`, the content of the file at `path`.
+    /// Parses `text`, the content of the file at `path`.
     pub(in crate::cli) fn parse(&self, path: &Path, text: &str) -> Source {
-        // A text of several lines means the same from every editor.
+        // Normalize line endings, so that multi-line strings do not depend on the editor.
         let text = text.replace("\r\n", "\n");
         let (content, spans) = values::read(self.schema, &self.fields, path, &text);
         let value = |key| content.values.get(&(self.section, key)).map(|(value, _)| value);
@@ -142,7 +144,7 @@ impl<R: Default> Form<R> {
     }
 }
 
-/// A value as its flag would take it.
+/// Validates and normalizes a value in the same way as its flag.
 fn checked<R: Default>(field: &Field<R>, value: String) -> Result<String, String> {
     let spelled = |text: &str| address(text).map_err(|error| error.to_string());
     if field.rules.contains(&Rule::Address) {
@@ -159,7 +161,7 @@ fn checked<R: Default>(field: &Field<R>, value: String) -> Result<String, String
 }
 
 impl Source {
-    /// Gives a flag the values of a key, whose text is `text`.
+    /// Records a key's values for the corresponding flag. `text` is the key's raw value, for error messages.
     fn take<R: Default>(
         &mut self,
         field: &Field<R>,
@@ -194,7 +196,7 @@ impl Source {
         ConfigError::new(Location::in_file(&self.path, &self.text, span), message, reason)
     }
 
-    /// Whether the file has this key, or a section of this name with an entry.
+    /// Returns whether the file has this key, or a non-empty section with this name.
     pub(in crate::cli) fn has(&self, key: &str) -> bool {
         self.spans.keys().any(|(section, name)| if *section == self.section { name == key } else { *section == key })
     }
@@ -212,17 +214,17 @@ impl Source {
         Location::in_file(&self.path, &self.text, &span)
     }
 
-    /// The values of one flag.
+    /// Iterates over the values of one flag.
     pub(in crate::cli) fn all(&self, flag: &'static str) -> impl Iterator<Item = &Said> {
         self.said.iter().filter(move |said| said.flag == flag)
     }
 
-    /// The error of a value that is invalid by itself.
+    /// Builds the error for a value that is invalid regardless of the cluster's state.
     pub(in crate::cli) fn invalid(&self, said: &Said, reason: String) -> ConfigError {
         self.wrong(&said.key, &said.span, &said.value, reason)
     }
 
-    /// An error at a value, or else at the resource's name. `message` follows the key.
+    /// Builds an error that points to a value, or to the resource's name if there is none. The key precedes `message`.
     pub(in crate::cli) fn error(&self, said: Option<&Said>, message: &str, step: &str) -> ConfigError {
         let at = |span| Location::in_file(&self.path, &self.text, span);
         let (location, key) = match (said, self.spans.get(&(self.section, "name".to_owned()))) {
@@ -234,7 +236,8 @@ impl Source {
         ConfigError::new(location, shown(&format!("{key}: {message}")), shown(step))
     }
 
-    /// The value that a refusal is most likely about. Refusals are written for commands, so they name values and flags.
+    /// Guesses which value an error is about. The cluster's errors are worded for commands, so they mention values and
+    /// flags rather than keys.
     pub(in crate::cli) fn meant_by(&self, message: &str, hint: &str) -> Option<&Said> {
         let words = |text: &str| -> Vec<String> {
             let words = text.split_whitespace().map(|word| word.trim_matches([',', ';', ':', '.', '"', '(', ')']));
@@ -256,7 +259,7 @@ impl Source {
         by_flag(&message).or_else(by_value).or_else(by_word).or_else(|| by_flag(&hint))
     }
 
-    /// The flags that say the same.
+    /// Converts the file to the equivalent flags.
     pub(in crate::cli) fn given(&self) -> Given {
         let mut given = Given::default();
         for Said { flag, value, is_path, .. } in self.said.iter().cloned() {
@@ -269,7 +272,7 @@ impl Source {
         given
     }
 
-    /// The file, if it has no errors, and otherwise those in their order.
+    /// Returns the file if it is valid, or its errors in file order.
     pub(in crate::cli) fn finish(mut self) -> Result<Self, Vec<ConfigError>> {
         self.errors.stable_sort_by_key(|error| values::start(&error.location));
         if self.errors.is_empty() { Ok(self) } else { Err(self.errors) }

@@ -1,4 +1,5 @@
-//! What the verbs that change a resource share: their arguments from its table, their plan, and the printed undo.
+//! Helpers for subcommands that change a resource: building their arguments, running the change, and printing the undo
+//! command.
 
 use std::sync::Arc;
 
@@ -13,14 +14,14 @@ use super::{Check, argument, removal};
 use crate::cli::{BadValue, Context, host_port};
 
 impl Context {
-    /// Plans and carries out a change for which nothing has to be read first.
+    /// Plans and applies a change that does not depend on the current state.
     pub(in crate::cli) fn change(&self, wanted: Wanted<'_>) -> Result<Output, Failure> {
         let steps = plan(wanted, &Present::default())?;
         carry_out(&self.client()?, &steps)
     }
 }
 
-/// The arguments of `add`.
+/// Builds the arguments of `add`.
 pub(in crate::cli) fn for_add<R: Default + 'static>(fields: &[Field<R>]) -> Vec<Arg> {
     let mut arguments = Vec::new();
     for field in fields {
@@ -36,7 +37,7 @@ pub(in crate::cli) fn for_add<R: Default + 'static>(fields: &[Field<R>]) -> Vec<
     arguments
 }
 
-/// The arguments of `set`, where each option is followed by its removal.
+/// Builds the arguments of `set`. Each option is followed by its removal flag.
 pub(in crate::cli) fn for_set<R: Default + 'static>(fields: &[Field<R>]) -> Vec<Arg> {
     let mut arguments = Vec::new();
     for field in fields {
@@ -46,7 +47,8 @@ pub(in crate::cli) fn for_set<R: Default + 'static>(fields: &[Field<R>]) -> Vec<
     arguments
 }
 
-/// An address that others dial is checked and spelled as in the configuration, which the tables do not know.
+/// Builds an argument whose addresses are validated and normalized as in the node's configuration. The option tables
+/// have no access to those rules.
 fn with_address_rules<R: Default + 'static>(field: &Field<R>) -> Arg {
     let field = *field;
     if field.rules.contains(&Rule::Address) {
@@ -58,7 +60,7 @@ fn with_address_rules<R: Default + 'static>(field: &Field<R>) -> Arg {
     }
 }
 
-/// `HOST:PORT` as people paste it, or nothing.
+/// Parses `HOST:PORT`, tolerating copy-and-paste artifacts. An empty value is allowed.
 pub(super) fn address(text: &str) -> Result<String, BadValue> {
     match text.trim().rsplit_once(':') {
         _ if text.is_empty() => Ok(String::new()),
@@ -67,7 +69,7 @@ pub(super) fn address(text: &str) -> Result<String, BadValue> {
     }
 }
 
-/// `NAME=HOST:PORT`, whose form `check` knows.
+/// Builds a parser for `NAME=HOST:PORT`. `check` validates the overall form.
 fn named_address(check: Check) -> ValueParser {
     ValueParser::new(move |text: &str| -> Result<String, BadValue> {
         check(text)?;
@@ -76,7 +78,7 @@ fn named_address(check: Check) -> ValueParser {
     })
 }
 
-/// The arguments as a part of a command, each after a space. A value may have spaces, `$` or the brackets of IPv6.
+/// Formats arguments for a shell, each preceded by a space. Values may contain spaces, `$` or IPv6 brackets.
 pub(in crate::cli) fn written(arguments: &[Argument]) -> String {
     arguments.iter().map(Argument::written).collect()
 }

@@ -1,4 +1,5 @@
-//! Makes the commands that a message suggests reach the same cluster and host as the command that printed it.
+//! Adds flags to the commands that a message suggests, so that they reach the same cluster and host as the current
+//! command.
 
 use postroad_host::output::shell::quoted;
 
@@ -7,14 +8,15 @@ use super::{Reach, of};
 /// The flags that a suggested command needs.
 #[derive(Debug)]
 pub(super) struct Flags {
-    /// The context, if a flag has chosen it. A variable and the current context hold for the next command too.
+    /// The context, if a flag selected it. An environment variable or the current context also applies to the next
+    /// command.
     pub(super) context: Option<String>,
-    /// The node, if the command concerns one.
+    /// The node, if the command is for a single node.
     pub(super) node: Option<String>,
 }
 
 impl Flags {
-    /// `--context` with a space before it, or nothing.
+    /// Returns the `--context` flag with a leading space, or an empty string.
     pub(super) fn context(&self) -> String {
         self.context.as_ref().map(|context| format!(" --context {}", quoted(context))).unwrap_or_default()
     }
@@ -33,7 +35,7 @@ impl Flags {
                     format!("{} --node {}", self.context(), quoted(node))
                 }
                 (Some(Reach::Cluster), None) => self.context(),
-                // The message says on which host it is to be typed.
+                // The message itself says which host to run the command on.
                 _ => String::new(),
             };
             text.extend([PROGRAM.trim_end(), &flags, " ", part]);

@@ -1,4 +1,4 @@
-//! Commands that need a host's own files, and so run there as a whole.
+//! Forwards commands that need a host's own files, so that they run entirely on that host.
 
 use std::{
     env,
@@ -27,16 +27,16 @@ use crate::cli::{
     passphrase,
 };
 
-/// The line that each stream of the host's command begins with. What comes before is from the login's scripts.
+/// The first line of the remote command's stdout and stderr. Anything before it comes from login scripts.
 const MARK: &str = "postroad-begins";
 
-/// Flags with a value that stays on this machine.
+/// Flags that are not forwarded. Each takes a value.
 const LOCAL_FLAGS: [&str; 4] = ["--context", "--node", "--token", "--token-file"];
 
 /// One of these paths exists if the host's node is run by root or by a service.
 const SERVICE_PATHS: [&str; 2] = ["/var/lib/postroad", "/etc/postroad"];
 
-/// On the host: runs the command line again through sudo, if the login has no node but the host has one.
+/// Runs on the host: re-executes the command through sudo if the host has a node but the SSH user does not.
 pub(super) fn become_root(line: &[OsString]) -> Result<(), Failure> {
     if Uid::effective().is_root() || route::has_own_node() || !SERVICE_PATHS.iter().any(|path| Path::new(path).exists())
     {
@@ -50,7 +50,7 @@ pub(super) fn become_root(line: &[OsString]) -> Result<(), Failure> {
         .hint("Log in as root, or install sudo"))
 }
 
-/// The command line without the program and [`LOCAL_FLAGS`].
+/// Returns the arguments without the program name and [`LOCAL_FLAGS`].
 pub(super) fn own_words(line: &[OsString]) -> Vec<String> {
     let mut words = line.iter().skip(1).map(|word| word.to_string_lossy().into_owned());
     let mut kept = Vec::new();
@@ -64,13 +64,13 @@ pub(super) fn own_words(line: &[OsString]) -> Vec<String> {
     kept
 }
 
-/// Runs `postroad` with these words and this input on a host, for its own node.
+/// Runs `postroad` on a host against that host's own node, with the given arguments and stdin.
 pub(in crate::cli) fn run(target: &Target, words: &[impl AsRef<str>], input: &str) -> Result<process::Output, Failure> {
     let mut line = vec!["postroad", "--context", THIS_HOST];
     line.extend(words.iter().map(AsRef::<str>::as_ref));
     let launch = sudo::launch(target, &line);
     let ended = run_once(target, &launch, input)?;
-    // sudo comes before anything else that the command does, so running it again repeats nothing.
+    // Retrying is safe, because the command runs sudo before it does anything else.
     let is_locked = !launch.has_password() && !ended.status.success() && sudo::has_failed(&ended.stderr);
     if is_locked && ended.stdout.is_empty() && sudo::unlock_node(target)? {
         return run_once(target, &sudo::launch(target, &line), input);
@@ -86,7 +86,7 @@ fn run_once(target: &Target, launch: &sudo::Launch, input: &str) -> Result<proce
     let mut command = target.command(&words)?;
     let ended =
         command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().and_then(|mut child| {
-            // A failed write is ignored. A command that exits without reading its input reports the reason itself.
+            // Ignore write errors. A command that exits without reading its input reports its own error.
             let _ = child.stdin.take().map(|mut stdin| stdin.write_all(&input));
             child.wait_with_output()
         });
@@ -111,11 +111,11 @@ fn run_once(target: &Target, launch: &sudo::Launch, input: &str) -> Result<proce
 fn after_mark(bytes: &[u8]) -> Option<Vec<u8>> {
     let text = String::from_utf8_lossy(bytes);
     let (_, rest) = text.split_once(&format!("{MARK}\n"))?;
-    // The host does not get to control this terminal.
+    // Strip control sequences, so that the host cannot manipulate this terminal.
     Some(plain_text(rest).into_owned().into_bytes())
 }
 
-/// Runs this command line on a host. Its output and exit status become this command's.
+/// Runs the command line on a host, and passes its output and exit status through.
 pub(super) fn forward(
     context: &Context,
     target: &Target,
@@ -139,7 +139,7 @@ pub(super) fn forward(
     if context.global.json && ended.stdout.is_empty() {
         return Err(Failure::unreachable(format!("postroad failed on {target}: {}", last_words(&ended.stderr))));
     }
-    // Failed writes are ignored, because they only mean that the reader has gone.
+    // Ignore write errors, which only mean that the reader has gone away.
     if !context.global.json {
         let _ = writeln!(io::stderr(), "On {target}:");
     }
@@ -150,7 +150,7 @@ pub(super) fn forward(
     Ok(Output::default())
 }
 
-/// The token of a join, which goes through standard input to stay off the host's command lines.
+/// Returns the join token, if any. It is sent on stdin to keep it out of the host's process list.
 fn token(leaf: &ArgMatches) -> Result<Option<String>, Failure> {
     if let Ok(Some(file)) = leaf.try_get_one::<PathBuf>("token_file") {
         return input::read_secret(file).map(Some).map_err(|error| {
@@ -160,7 +160,7 @@ fn token(leaf: &ArgMatches) -> Result<Option<String>, Failure> {
     Ok(leaf.try_get_one::<String>("token").ok().flatten().cloned())
 }
 
-/// What a command without a terminal would have asked.
+/// Extracts the confirmation prompt from the error of a command that had no terminal.
 fn question(stderr: &[u8]) -> Option<String> {
     let text = String::from_utf8_lossy(stderr);
     let (_, rest) = text.split_once(NEEDS_CONFIRMATION)?;

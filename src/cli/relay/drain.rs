@@ -1,4 +1,5 @@
-//! `postroad relay drain|resume|force-disconnect`: take a relay out of service and back, and move its flows.
+//! `postroad relay drain|resume|force-disconnect`: takes a relay out of service, moves its flows, and returns it to
+//! service.
 
 use std::{
     collections::BTreeMap,
@@ -22,21 +23,21 @@ use serde_json::json;
 
 use crate::cli::{Context, confirm, read, segment, token};
 
-/// The time between two checks of what is left.
+/// The interval for polling the drain's progress.
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
-/// The command.
+/// The arguments of `relay drain`.
 #[derive(Debug, Args)]
 pub(super) struct Drain {
     /// The relay's name
     name: String,
-    /// Start the drain, and do not wait for its end
+    /// Start the drain without waiting for it to finish
     #[arg(long)]
     no_wait: bool,
-    /// How long to show progress, such as 90s or 5min; the drain continues afterwards
+    /// How long to show progress, such as 90s or 5min. The drain continues afterwards
     #[arg(long, value_name = "TIME", default_value = "11min", value_parser = token::lifetime)]
     wait: Duration,
-    /// Do not ask, even if no other relay is ready
+    /// Do not ask for confirmation, even if no other relay is ready
     #[arg(long)]
     yes: bool,
 }
@@ -81,7 +82,7 @@ impl Drain {
         Ok(Output { exit, ..Output::new(data, human).warn(warnings) })
     }
 
-    /// Checks repeatedly and shows what has moved, until nothing is left or the time is up.
+    /// Polls the drain and prints what has moved, until the relay is empty or the wait times out.
     fn watch(&self, context: &Context, progress: &ProgressOutput, mut watched: Watched) -> Result<Watched, Failure> {
         let client = context.client()?;
         let request = endpoint::RELAY_LIST.request();
@@ -100,19 +101,19 @@ impl Drain {
     }
 }
 
-/// What is known of a drain so far.
+/// The observed progress of a drain.
 struct Watched {
     name: String,
     began: Instant,
     took: Duration,
-    /// Circuits that were on the relay, with their flows.
+    /// The circuits that were last seen on the relay, with their flows.
     there: BTreeMap<String, CircuitLoad>,
-    /// Flows that the relay had at the start, as far as nodes had reported.
+    /// The relay's initial number of flows, as far as the nodes had reported.
     flows: u64,
     moved: Vec<CircuitLoad>,
     left: u64,
     over: bool,
-    /// The last line, so that a pipe gets one line for each step.
+    /// The last progress line. When output is piped, a line is only printed if it has changed.
     said: String,
 }
 
@@ -145,7 +146,7 @@ impl Watched {
         }
         let relay: Option<&Relay> = relays.list.iter().find(|relay| relay.name == self.name);
         let Some(drain) = relay.and_then(|relay| relay.drain.as_ref()) else {
-            // An operator has resumed it meanwhile.
+            // An operator resumed the relay in the meantime.
             self.over = true;
             return;
         };
@@ -164,7 +165,7 @@ impl Watched {
         }
     }
 
-    /// How much is done, and what is left as text, once nodes have reported what the relay carried.
+    /// Returns the completed fraction, and text for the remaining flows once the nodes have reported them.
     fn progress(&self) -> (f64, String) {
         match self.flows {
             0 => (if self.over { 1.0 } else { 0.0 }, String::new()),
@@ -193,12 +194,12 @@ impl Watched {
     }
 }
 
-/// A circuit, for people: `web and db: 12 flows by par`.
+/// Formats a circuit, such as `web and db: 12 flows by par`.
 pub(super) fn pair(circuit: &CircuitLoad) -> String {
     format!("{} by {}", flows(circuit), circuit.relay.as_deref().unwrap_or("no relay"))
 }
 
-/// A circuit that left the relay: `web and db: 12 flows moved to par`.
+/// Formats a circuit that left the relay, such as `web and db: 12 flows moved to par`.
 fn moved(circuit: &CircuitLoad) -> String {
     match circuit.relay.as_deref() {
         Some(relay) => format!("{} moved to {relay}", flows(circuit)),
@@ -212,7 +213,7 @@ fn flows(circuit: &CircuitLoad) -> String {
     format!("{one} and {other}: {flows}")
 }
 
-/// A drain as `relay show` prints it.
+/// Formats a drain for `relay show`.
 pub(super) fn describe(drain: &DrainView, now: WallTime) -> String {
     let since = format::relative_time(drain.since, now);
     let over = drain.progress.as_ref().is_some_and(|progress| progress.phase == Phase::Over);

@@ -1,4 +1,4 @@
-//! `postroad relay test`: whether the other relays could carry the load of any one relay.
+//! `postroad relay test`: checks whether the remaining relays could carry the load if any one relay failed.
 
 use std::{collections::BTreeMap, thread, time::Duration};
 
@@ -25,18 +25,18 @@ use serde_json::json;
 
 use crate::cli::{Context, read, segment};
 
-/// A relay's load is the difference of two answers, and a control node asks again after 2 s.
+/// A relay's load is computed from two samples, and a control node takes a new sample only after 2 s.
 const BETWEEN_ANSWERS: Duration = Duration::from_millis(2_100);
 
 #[derive(Debug, Args)]
 pub(super) struct Test {
-    /// Measure from this node; repeat the flag for several [default: every node that answers]
+    /// Measure from this node (can be repeated) [default: all reachable nodes]
     #[arg(long, value_name = "NODE")]
     from: Vec<String>,
-    /// What each relay can forward, in Mbit/s; with it, the test shows the headroom
+    /// The bandwidth of each relay in Mbit/s, which the test needs to show the headroom
     #[arg(long, value_name = "MBIT", value_parser = clap::value_parser!(u32).range(1..))]
     bandwidth: Option<u32>,
-    /// Measure the bandwidth instead: the nodes of --from fill each ready relay for 2 s, which slows other traffic
+    /// Measure the bandwidth instead. The --from nodes saturate each ready relay for 2 s, which slows other traffic
     #[arg(long, requires = "from", conflicts_with = "bandwidth")]
     load: bool,
 }
@@ -61,7 +61,7 @@ impl Test {
         Ok(Output { exit: (!test.passed).then_some(Kind::Failed), ..output }.warn(answer.warnings).warn(unheard))
     }
 
-    /// Loads one relay after the other, since the nodes' own uplinks would limit them all together.
+    /// Load-tests the relays one at a time. In parallel, the nodes' own uplinks would be the bottleneck.
     fn measure(&self, context: &Context, overview: &Overview) -> Result<Bandwidth, Failure> {
         let ready: Vec<_> = overview.relays.list.iter().filter(|relay| relay.state == RelayState::Ready).collect();
         let body = LoadRequest { from: self.from.iter().cloned().collect() };

@@ -1,4 +1,4 @@
-//! `postroad relay remove|renew-certificate`.
+//! `postroad relay remove|renew-certificate`: removes a relay or renews its certificate.
 
 use postroad_api::{endpoint, types::RelayRenewed};
 use postroad_host::output::{

@@ -1,4 +1,5 @@
-//! How messages tell the operator to start this host's node: by its unit if there is one, else in the foreground.
+//! Builds the hints for starting this host's node: through its systemd unit if there is one, otherwise in the
+//! foreground.
 
 use std::{
     env,
@@ -10,39 +11,39 @@ use postroad_host::{config::Config, output::shell::quoted_path};
 
 use super::installed::Installed;
 
-/// It exists while systemd manages the host: see `sd_booted(3)`.
+/// This directory exists if the host runs systemd. See `sd_booted(3)`.
 const BOOTED: &str = "/run/systemd/system";
 
-/// What the operator has to put before a command that needs root.
+/// Returns the prefix that the operator needs for commands that require root.
 pub(super) fn sudo() -> &'static str {
     if Uid::effective().is_root() && env::var_os("SUDO_USER").is_some() { "sudo " } else { "" }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Service {
-    /// The unit runs this node as it is configured.
+    /// The unit matches this node's configuration.
     Fits,
-    /// The unit has to be written again for this configuration.
+    /// The unit must be regenerated for this configuration.
     Outdated,
     /// There is no unit yet, and this user could install one.
     Absent,
-    /// There is a unit, whose node only root's commands reach.
+    /// There is a unit, but only root can reach its node.
     Roots,
-    /// The host has no systemd, or this node is another one than the unit's.
+    /// The host does not run systemd, or the unit runs a different node.
     Unrelated,
 }
 
-/// Commands for the node that a command line is about.
+/// Builds suggested commands for the node that the current command addresses.
 #[derive(Debug)]
 pub(crate) struct Advice {
     service: Service,
     flags: String,
-    /// Without `sudo`, a command would look for another node than the service.
+    /// Without `sudo`, a command would look for the user's own node instead of the service.
     sudo: &'static str,
 }
 
 impl Advice {
-    /// `file` and `data` are the values of `--config` and `--data`. Call this while the process has its own user.
+    /// `file` and `data` are the values of `--config` and `--data`. Call this before the process switches users.
     pub(crate) fn new(file: Option<&PathBuf>, data: Option<&PathBuf>, config: &Config) -> Self {
         let flag = |(flag, path): (&str, Option<&PathBuf>)| Some(format!(" {flag} {}", quoted_path(path?)));
         let flags: String = [("--config", file), ("--data", data)].into_iter().filter_map(flag).collect();
@@ -59,12 +60,13 @@ impl Advice {
         Self { service, flags, sudo }
     }
 
-    /// The program with the flags that lead to this node.
+    /// Returns `postroad` with the flags that select this node.
     pub(crate) fn postroad(&self) -> String {
         format!("{}postroad{}", self.sudo, self.flags)
     }
 
-    /// The command that starts the node as a service, or that prints how, if the host has a unit for it.
+    /// Returns the command that starts the service, or that prints how to. `None` if the host has no unit for this
+    /// node.
     pub(crate) fn start_service(&self) -> Option<String> {
         match self.service {
             Service::Fits => Some(format!("{}systemctl enable --now postroad", self.sudo)),
@@ -73,7 +75,7 @@ impl Advice {
         }
     }
 
-    /// What follows "Start it:" when the node does not answer.
+    /// Returns the text after "Start it:" for a node that is not running.
     pub(crate) fn start(&self) -> String {
         let command = self.start_service().unwrap_or_else(|| format!("{} node", self.postroad()));
         if self.service == Service::Roots {
@@ -82,7 +84,7 @@ impl Advice {
         command
     }
 
-    /// What to do on a machine that has neither a node nor a context.
+    /// Returns the hint for a machine that has neither a node nor a context.
     pub(crate) fn first_steps(&self) -> String {
         let steps = "To create a cluster on your servers: postroad setup CLUSTER root@HOST. To use one that exists: \
                      postroad context add NAME root@HOST";
@@ -92,12 +94,12 @@ impl Advice {
         steps.to_owned()
     }
 
-    /// The next step of a control node that is alone. The status knows which hosts are left, and advises by that.
+    /// Returns the next step for a lone control node. It points to `status`, which knows the remaining hosts.
     pub(crate) fn more_controls(&self) -> String {
         format!("  {} status\n      says how to get back to three control nodes", self.postroad())
     }
 
-    /// The first entries of a list of next steps.
+    /// Returns the first entries for a list of next steps.
     pub(crate) fn start_steps(&self) -> String {
         let postroad = self.postroad();
         let command = self.start_service().unwrap_or_else(|| format!("{postroad} node"));

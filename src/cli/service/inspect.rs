@@ -1,4 +1,4 @@
-//! `postroad service inspect`: which cluster this host belongs to, whether or not its node runs. `postroad setup` asks.
+//! `postroad service inspect`: tells `postroad setup` which cluster this host belongs to, even if its node is stopped.
 
 use std::{
     fs, thread,
@@ -21,10 +21,10 @@ use tokio::runtime::Handle;
 
 use crate::{boot, cli::Context};
 
-/// A node that starts or stops holds its directory without answering. It is as long as a reload waits for a worker.
+/// A starting or stopping node locks its directory without responding. This matches a reload's timeout for a worker.
 const PATIENCE: Duration = Duration::from_secs(30);
 
-/// A host's place in a cluster.
+/// A host's membership in a cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Membership {
     pub(crate) cluster: Name,
@@ -65,7 +65,7 @@ pub(super) fn run(context: &Context) -> Result<Output, Failure> {
 }
 
 fn stored(context: &Context, config: &Config) -> Result<Option<Membership>, Failure> {
-    // Opening would create the store.
+    // Check for an empty directory first, because opening it would create the store.
     if !fs::read_dir(&config.node.data).is_ok_and(|mut entries| entries.next().is_some()) {
         return Ok(None);
     }

@@ -1,4 +1,4 @@
-//! The units that are installed: which one runs the node or a balancer, and with which flags each was made.
+//! Inspects installed units: which unit runs the node or a balancer, and the flags that it was generated with.
 
 use std::{
     fs,
@@ -14,36 +14,36 @@ use super::{
     unit::{self, CONFIG, STATE},
 };
 
-/// The directory of the administrator's units. They take precedence over those of packages.
+/// The directory for the administrator's units, which take precedence over packaged units.
 pub(super) const UNITS: &str = "/etc/systemd/system";
 
-/// The node's unit in the package.
+/// The path of the packaged node unit.
 pub(super) const PACKAGED: &str = "/usr/lib/systemd/system/postroad.service";
 
-/// The unit of a host's first balancer. Further ones have a name of their own before the ending.
+/// The unit of a host's first balancer. Additional balancers have their name inserted before the extension.
 pub(super) const FIRST_BALANCER: &str = "postroad-database-balancer.service";
 
 const BALANCER_PREFIX: &str = "postroad-database-balancer-";
 
-/// The longest part of a file's name that goes into a unit's name, which leaves room for a number.
+/// The maximum length of a file stem in a unit name. It leaves space for a numeric suffix.
 const STEM_MAX: usize = 48;
 
-/// A unit's file, of this release or an earlier one.
+/// The content of a unit file, written by this release or an earlier one.
 pub(super) struct Installed(String);
 
 impl Installed {
-    /// A file that cannot be read has no settings.
+    /// Reads a unit file. An unreadable file is treated as empty.
     pub(super) fn read(path: &Path) -> Self {
         Self(input::read_text(path, CONFIG_BYTES_MAX).unwrap_or_default())
     }
 
-    /// The unit by which systemd runs this host's node.
+    /// Returns the unit that systemd uses for this host's node.
     pub(super) fn node() -> Option<Self> {
         let places = [Path::new(UNITS).join(unit::NODE), PACKAGED.into()];
         places.iter().find(|path| path.exists()).map(|path| Self::read(path))
     }
 
-    /// The package's unit, if this program is the one of that package.
+    /// Returns the packaged unit, if this binary belongs to that package.
     pub(super) fn packaged() -> Option<Self> {
         let unit = Self::read(Path::new(PACKAGED));
         let program = unit.command().into_iter().next()?;
@@ -54,7 +54,8 @@ impl Installed {
         &self.0
     }
 
-    /// Whether it reads this file, uses this data directory, and allows the programs that the node is to start.
+    /// Returns whether the unit uses this configuration file and data directory, and allows the programs that the node
+    /// runs.
     pub(super) fn fits(&self, file: Option<&Path>, config: &Config) -> bool {
         let Ok(data) = path::absolute(&config.node.data) else { return false };
         let mut mounts = self.values("RequiresMountsFor").flat_map(|value| syntax::words(value, &['%']));
@@ -84,12 +85,12 @@ impl Installed {
         self.values("RuntimeDirectory").flat_map(str::split_whitespace).map(str::to_owned).collect()
     }
 
-    /// The value of a flag of its command.
+    /// Returns the value of a flag in `ExecStart`.
     pub(super) fn flag(&self, flag: &str) -> Option<String> {
         self.command().into_iter().skip_while(|word| word != flag).nth(1)
     }
 
-    /// The assignments that set keys of the configuration.
+    /// Returns the environment variable assignments that set configuration keys.
     pub(super) fn variables(&self) -> Vec<String> {
         let all = self.values("Environment").flat_map(|value| syntax::words(value, &['%']));
         all.filter(|word| word.starts_with("POSTROAD_") && !word.starts_with(SOCKET_VARIABLE)).collect()
@@ -100,12 +101,12 @@ pub(super) fn balancer_unit(name: &str) -> String {
     format!("{BALANCER_PREFIX}{name}.service")
 }
 
-/// The name of the balancer in that of its unit; nothing for the first one.
+/// Extracts the balancer's name from its unit name. Returns `None` for the host's first balancer.
 pub(super) fn balancer_name(unit: &str) -> Option<&str> {
     unit.strip_prefix(BALANCER_PREFIX)?.strip_suffix(".service")
 }
 
-/// The unit that runs this configuration, else one that does not exist yet.
+/// Returns the name of the unit that runs this configuration, or an unused name if there is none.
 pub(super) fn unit_of_balancer(units: &Path, config: &Path) -> String {
     let entries = fs::read_dir(units).into_iter().flatten().flatten();
     let names = entries.filter_map(|entry| entry.file_name().into_string().ok());

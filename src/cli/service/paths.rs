@@ -1,4 +1,5 @@
-//! Paths as a service meets them: without this command's directory, after an update, and as another user.
+//! Resolves and checks paths from a service's point of view: in another working directory, after an update, and as
+//! another user.
 
 use std::{
     env,
@@ -11,7 +12,7 @@ use std::{
 use nix::unistd::{Gid, Uid, User, getgrouplist};
 use postroad_host::output::errors::Failure;
 
-/// The bits of a file's mode, as they are for others.
+/// Permission bits, in the position for "others".
 pub(super) const READ: u32 = 0o4;
 pub(super) const WRITE: u32 = 0o2;
 pub(super) const EXECUTE: u32 = 0o1;
@@ -20,7 +21,8 @@ pub(super) fn failed(what: &str, path: &Path, error: &io::Error) -> Failure {
     Failure::failed("SERVICE_FAILED", format!("could not {what} {}: {error}", path.display()))
 }
 
-/// A path as systemd takes it: absolute, UTF-8, and without `..`. Symbolic links stay, since they may change.
+/// Converts a path to the form that systemd requires: absolute, UTF-8 and without `..`. Symbolic links are kept,
+/// because their targets may change.
 pub(super) fn absolute(path: &Path) -> Result<PathBuf, Failure> {
     let mut found = PathBuf::new();
     for part in
@@ -48,7 +50,7 @@ pub(super) fn is_this_program(path: &Path) -> bool {
     path.canonicalize().is_ok_and(|path| env::current_exe().is_ok_and(|this| this == path))
 }
 
-/// This program by the path through which it was called, so that the unit follows an update of a symbolic link.
+/// Returns the path through which this binary was invoked, so that the unit follows changes to a symbolic link.
 pub(super) fn program() -> Result<PathBuf, Failure> {
     let called = PathBuf::from(env::args_os().next().unwrap_or_default());
     let called = if called.components().count() > 1 { Some(called) } else { search(&called) };
@@ -58,7 +60,7 @@ pub(super) fn program() -> Result<PathBuf, Failure> {
     }
 }
 
-/// What a shell has to be given to run this program.
+/// Returns the name or path that runs this binary from a shell.
 pub(super) fn program_in_shell() -> Result<String, Failure> {
     const NAME: &str = "postroad";
     if search(Path::new(NAME)).is_some_and(|path| is_this_program(&path)) {
@@ -67,14 +69,14 @@ pub(super) fn program_in_shell() -> Result<String, Failure> {
     Ok(program()?.display().to_string())
 }
 
-/// The user of a service.
+/// The user account of a service.
 pub(super) struct Account {
     pub(super) user: User,
     groups: Vec<Gid>,
 }
 
 impl Account {
-    /// By its name or its number.
+    /// Looks up a user by name or uid.
     pub(super) fn find(name: &str) -> Option<Self> {
         let found = name.parse().map_or_else(|_| User::from_name(name), |id| User::from_uid(Uid::from_raw(id)));
         let user = found.ok()??;
@@ -82,8 +84,8 @@ impl Account {
         Some(Self { user, groups })
     }
 
-    /// The path, or a directory on the way to it, whose mode denies this user what it wants. Access control lists may
-    /// allow more.
+    /// Returns the path or parent directory whose mode denies this user the `wanted` access. ACLs, which may allow
+    /// more, are ignored.
     pub(super) fn obstacle(&self, path: &Path, wanted: u32) -> Option<PathBuf> {
         let denies = |path: &Path, wanted: u32| {
             let Ok(found) = fs::metadata(path) else { return false };
@@ -103,12 +105,12 @@ impl Account {
         above.find(|directory| denies(directory, EXECUTE)).or(denies(path, wanted).then_some(path)).map(Path::to_owned)
     }
 
-    /// Makes a directory that belongs to this user alone.
+    /// Creates a directory that only this user can access.
     pub(super) fn make_directory(&self, path: &Path) -> io::Result<()> {
         path.parent().map_or(Ok(()), fs::create_dir_all)?;
         fs::DirBuilder::new().mode(0o700).create(path)?;
         lchown(path, Some(self.user.uid.as_raw()), Some(self.user.gid.as_raw())).inspect_err(|_| {
-            // The directory is removed, because the next attempt would otherwise assume that it has the right owner.
+            // Remove the directory, or the next attempt would assume that it has the right owner.
             let _ = fs::remove_dir(path);
         })
     }

@@ -1,4 +1,4 @@
-//! What a service needs of its host, found in the configuration that it will run with.
+//! Derives a service's requirements on its host from the configuration that it will run with.
 
 use std::{
     fs,
@@ -21,15 +21,15 @@ use super::{
 };
 use crate::cli::Global;
 
-/// A unit, with what has to be done or known beside it.
+/// A unit, with its warnings and the directories that it needs.
 pub(super) struct Plan {
     pub(super) unit: Unit,
     pub(super) warnings: Vec<String>,
-    /// Nothing if the user does not exist yet.
+    /// `None` if the user does not exist yet.
     account: Option<Account>,
-    /// A node's data directory, unless systemd makes it.
+    /// The node's data directory, unless systemd creates it.
     data: Option<PathBuf>,
-    /// The directories in `/run` that systemd makes for the unit that is replaced.
+    /// The directories in `/run` that systemd creates for the unit being replaced.
     runtime_directories: Vec<String>,
 }
 
@@ -62,7 +62,7 @@ impl Plan {
                 let is_named =
                     loaded.settings.iter().any(|setting| setting.key.path() == "node.data" && is_set(setting));
                 if !is_named && data != Path::new(STATE) && data.exists() {
-                    // The directory is passed as a flag, because the service's default differs from this user's.
+                    // Pass the directory as a flag, because the service's default differs from this user's.
                     data_flag = Some(data.clone());
                 }
                 plan.data = (is_named || data_flag.is_some()).then_some(data);
@@ -78,7 +78,7 @@ impl Plan {
             Some(data) => plan.unit.writes.extend([data.clone()]),
             None => plan.unit.state_directory = Some("postroad".to_owned()),
         }
-        // The package's unit does not name its file, which the administrator may delete.
+        // The packaged unit does not pass `--config`, because the administrator may delete the file.
         let named = file.clone().filter(|file| file != Path::new(CONFIG) || Installed::packaged().is_none());
         if named.is_none() && user != "root" {
             plan.unit.read_roots_config();
@@ -99,7 +99,7 @@ impl Plan {
         Ok(plan.with_home().checked())
     }
 
-    /// `name` is that of the unit, and `config` is absolute.
+    /// Plans a database balancer's unit. `name` is the unit name, and `config` must be absolute.
     pub(super) fn database_balancer(
         name: &str,
         config: &Path,
@@ -122,13 +122,13 @@ impl Plan {
         Ok(plan.with_home().checked())
     }
 
-    /// Takes over a node's keys.
+    /// Adapts the unit to a node's configuration.
     fn follow(&mut self, loaded: &Loaded) -> Result<(), Failure> {
         for setting in loaded.settings.iter().filter(|setting| is_set(setting)) {
             let Some(mut value) = setting.value.as_ref().map(ToString::to_string) else { continue };
             let key = setting.key.path();
             let variable = setting.key.environment_variable();
-            // A program without a directory is looked for in PATH.
+            // A command without a directory is looked up in `PATH`.
             let is_path = matches!(setting.key.kind, Kind::Path) && (!key.ends_with("command") || value.contains('/'));
             let is_relative = is_path && Path::new(&value).is_relative();
             if is_path {
@@ -167,7 +167,7 @@ impl Plan {
         loaded.config.balancers.values().try_for_each(|file| self.follow_balancer(&absolute(file)?))
     }
 
-    /// Takes over the paths in a balancer's file. Its other keys need not be complete yet.
+    /// Adapts the unit to the paths in a balancer's file. The file's other keys may still be incomplete.
     fn follow_balancer(&mut self, path: &Path) -> Result<(), Failure> {
         self.unit.reads.insert(path.to_owned());
         let content = match input::read_text(path, CONFIG_BYTES_MAX) {
@@ -186,7 +186,7 @@ impl Plan {
             }
             let named = absolute(&path.with_file_name("").join(value.to_string()))?;
             match (*section, *name) {
-                // A node has its own log and store.
+                // A node uses its own log and store instead.
                 ("proxy", "log_file" | "data") if self.unit.is_node() => {}
                 ("proxy", "log_file") => self.write_beside(&named),
                 ("proxy", "data") => self.write_in(&named),
@@ -204,8 +204,8 @@ impl Plan {
         self.write_in(file.parent().unwrap_or(file));
     }
 
-    /// Lets the service write in a directory. One in `/run` is gone after a boot, so systemd has to create it. systemd
-    /// then also takes ownership of it, so this is not done for the directory of another program.
+    /// Gives the service write access to a directory. `/run` is cleared on boot, so systemd has to create directories
+    /// there. systemd also takes ownership of them, so this is not done for another program's directory.
     fn write_in(&mut self, directory: &Path) {
         let inner = ["/run", "/var/run"].into_iter().find_map(|run| directory.strip_prefix(run).ok()?.to_str());
         let is_plain = |name: &&str| name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_./".contains(&byte));
@@ -224,7 +224,7 @@ impl Plan {
         }
     }
 
-    /// A path in this user's home directory may be written with `~`, which has to mean the same to the service.
+    /// Sets `HOME` if the unit uses a path in this user's home directory, so that `~` means the same to the service.
     fn with_home(mut self) -> Self {
         let is_used =
             |home: &PathBuf| self.unit.reads.iter().chain(&self.unit.writes).any(|path| path.starts_with(home));
@@ -235,7 +235,7 @@ impl Plan {
         self
     }
 
-    /// Adds a warning for each thing that would keep the service from running.
+    /// Adds a warning for each problem that would prevent the service from running.
     fn checked(mut self) -> Self {
         let Self { unit, warnings, account, data, .. } = &mut self;
         let user = &unit.user;
@@ -284,8 +284,8 @@ impl Plan {
         self
     }
 
-    /// Makes the directories in which the service writes, and returns those that were missing. It cannot do that itself
-    /// while all around them is read-only.
+    /// Creates the service's missing writable directories and returns them. The service cannot create them itself,
+    /// because the rest of its file system is read-only.
     pub(super) fn make_directories(&self) -> Result<Vec<&PathBuf>, Failure> {
         let Some(account) = &self.account else { return Ok(Vec::new()) };
         let missing = self.unit.writes.iter().filter(|path| !path.exists() && Some(*path) != self.data.as_ref());

@@ -1,7 +1,7 @@
-//! `postroad service probe`: finds out for `postroad setup` which ports of other hosts this one reaches.
+//! `postroad service probe`: tells `postroad setup` which ports on other hosts this host can reach.
 //!
-//! It opens the ports that this host's node will have, and writes [`LISTENING`]. It then reads a line of [`Probe`]s,
-//! writes a line of what it has reached, and keeps its ports open for the others until its input ends.
+//! The command opens the ports that this host's node will use, and prints [`LISTENING`]. It then reads one line of
+//! [`Probe`]s and prints one line of results. The ports stay open for the other hosts until stdin is closed.
 
 use std::{
     io::{self, Write as _},
@@ -17,15 +17,15 @@ use serde_json::json;
 
 pub(crate) const LISTENING: &str = "@postroad listening";
 
-/// It precedes the answer.
+/// The prefix of the result line.
 pub(crate) const REACHED: &str = "@postroad reached ";
 
-/// It allows for two lost packets: TCP tries again after 1 s and 3 s.
+/// Long enough for two lost packets, because TCP retransmits after 1 s and 3 s.
 const WAIT: Duration = Duration::from_secs(4);
 
 const UDP_TRIES: u32 = 8;
 
-/// How long the ports stay open without a word from the operator's machine, whose connection may be lost.
+/// How long to keep the ports open without input, in case the connection to the operator's machine was lost.
 const LIFETIME: Duration = Duration::from_secs(30);
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -47,7 +47,7 @@ pub(super) fn run(ports: &[u16]) -> Result<Output, Failure> {
     }
     let (sender, lines) = mpsc::channel();
     thread::spawn(move || io::stdin().lines().map_while(Result::ok).try_for_each(|line| sender.send(line)));
-    // If nobody reads, no question comes either.
+    // Ignore write errors. If nobody is reading, no probes will arrive either.
     let _ = writeln!(io::stdout(), "\n{LISTENING}");
     let probes = lines.recv_timeout(LIFETIME).ok().and_then(|line| serde_json::from_str::<Vec<Probe>>(&line).ok());
     let probes = probes.ok_or_else(|| Failure::usage("no list of addresses arrived on standard input"))?;
@@ -64,7 +64,7 @@ fn listen(port: u16) -> io::Result<()> {
     let anywhere = [SocketAddr::from((Ipv6Addr::UNSPECIFIED, port)), SocketAddr::from((Ipv4Addr::UNSPECIFIED, port))];
     let tcp = TcpListener::bind(&anywhere[..])?;
     thread::spawn(move || tcp.incoming().map_while(Result::ok).for_each(drop));
-    // Another program may have UDP port 443, which the ingress does not need.
+    // Another program may be using UDP port 443, which the ingress does not need.
     if let Ok(udp) = UdpSocket::bind(&anywhere[..]) {
         thread::spawn(move || {
             while let Ok((_, from)) = udp.recv_from(&mut [0]) {
@@ -76,7 +76,7 @@ fn listen(port: u16) -> io::Result<()> {
 }
 
 fn reach(probe: &Probe) -> Reached {
-    // Nodes use only IPv4 unless they are configured otherwise.
+    // Prefer IPv4, because nodes only use IPv4 by default.
     let found = probe.address.to_socket_addrs().into_iter().flatten().min_by_key(SocketAddr::is_ipv6);
     let Some(address) = found else { return Reached::default() };
     thread::scope(|scope| {
@@ -86,7 +86,7 @@ fn reach(probe: &Probe) -> Reached {
     })
 }
 
-/// Sends a first packet of QUIC with a reserved version, which a running node answers too (RFC 9000, section 6).
+/// Sends a QUIC initial packet with a reserved version, to which a running node also responds (RFC 9000, section 6).
 fn answers_udp(address: SocketAddr) -> io::Result<()> {
     let mut packet = [0; 1_200];
     packet[..6].copy_from_slice(&[0xc0, 0x1a, 0x2a, 0x3a, 0x4a, 8]);

@@ -1,23 +1,24 @@
-//! Texts as values of a unit file. Its settings differ in what they split, unescape and expand: see `systemd.syntax(7)`.
+//! Quotes and escapes values for unit files. Settings differ in how they split, unescape and expand values. See
+//! `systemd.syntax(7)`.
 
 use std::fmt::Write as _;
 
-/// A word of a list of paths, or the program of a command. These have no escape for a control character.
+/// Quotes an item in a path list, or a command's executable. Control characters cannot be escaped in either.
 pub(super) fn path(text: &str) -> String {
     quote(text, escape(text))
 }
 
-/// An assignment of `Environment=`.
+/// Quotes an assignment for `Environment=`.
 pub(super) fn assignment(text: &str) -> String {
     quote(text, escape_controls(&escape(text)))
 }
 
-/// An argument of a command, in which variables would be expanded too.
+/// Quotes a command argument, in which systemd would also expand variables.
 pub(super) fn argument(text: &str) -> String {
     quote(text, escape_controls(&escape(text)).replace('$', "$$"))
 }
 
-/// The value of `EnvironmentFile=`: a pattern without quotes, where a wildcard has to stand for a control character.
+/// Escapes the value of `EnvironmentFile=`. It is an unquoted glob, so control characters are replaced with a wildcard.
 pub(super) fn pattern(text: &str) -> String {
     let mut pattern = String::new();
     for letter in text.chars() {
@@ -51,8 +52,7 @@ fn quote(text: &str, escaped: String) -> String {
     if escaped != text || text.contains([' ', ';', '\'']) { format!("\"{escaped}\"") } else { escaped }
 }
 
-/// Splits a value that this module has written back into its words. `doubled` are the characters that are escaped by
-/// doubling.
+/// Splits a value that this module wrote back into words. `doubled` lists the characters that are escaped by doubling.
 pub(super) fn words(value: &str, doubled: &[char]) -> Vec<String> {
     let mut words = Vec::new();
     let mut word = String::new();

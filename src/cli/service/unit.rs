@@ -1,4 +1,4 @@
-//! The text of systemd's units: what runs, with which rights, and what systemd monitors.
+//! Renders systemd units: the command, its privileges, and how systemd monitors it.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -13,10 +13,10 @@ use super::syntax;
 
 pub(super) const NODE: &str = "postroad.service";
 
-/// The data directory that systemd makes for a node.
+/// The data directory that systemd creates for a node.
 pub(super) const STATE: &str = "/var/lib/postroad";
 
-/// The file that a node's unit reads unless it names another.
+/// The default configuration file of a node's unit.
 pub(super) const CONFIG: &str = "/etc/postroad/postroad.toml";
 
 const PACKAGED_PROGRAM: &str = "/usr/bin/postroad";
@@ -24,7 +24,7 @@ const PACKAGED_PROGRAM: &str = "/usr/bin/postroad";
 /// The units that start a keeper for each replica.
 pub(super) const KEEPER_UNITS: [&str; 2] = ["postroad-keeper.socket", "postroad-keeper@.service"];
 
-/// The slice around all containers, and a drop-in for the slice of each replica.
+/// The parent slice of all containers, and a drop-in for each replica's slice.
 pub(super) const SLICE_UNITS: [&str; 2] = ["postroad.slice", "postroad-.slice.d/10-postroad.conf"];
 
 const SLICE: &str = "[Unit]
@@ -35,11 +35,11 @@ DefaultDependencies=no
 
 const KEEPER_SOCKET: &str = "/run/postroad-keeper.socket";
 
-/// What `ProtectHome=yes` hides, and what `PrivateTmp=yes` does.
+/// The directories that `ProtectHome=yes` and `PrivateTmp=yes` hide, respectively.
 const HOMES: [&str; 3] = ["/home", "/root", "/run/user"];
 const TEMPORARY: [&str; 2] = ["/tmp", "/var/tmp"];
 
-/// What is forbidden to a service that runs nothing but itself, wherever its files are.
+/// The sandbox settings for a service that runs no other programs. They do not depend on where its files are.
 const FORBIDDEN: &str = "NoNewPrivileges=yes
 ProtectSystem=strict
 PrivateDevices=yes
@@ -58,31 +58,31 @@ MemoryDenyWriteExecute=yes
 SystemCallArchitectures=native
 SystemCallFilter=@system-service";
 
-/// A service and what it needs of its host. All paths are absolute, and UTF-8.
+/// A service and its requirements on the host. All paths are absolute and valid UTF-8.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Unit {
-    /// With its ending.
+    /// The unit name, including its extension.
     pub(super) name: String,
     pub(super) program: PathBuf,
     pub(super) arguments: Vec<String>,
     pub(super) user: String,
     pub(super) environment: BTreeMap<String, String>,
-    /// It may contain a password, apart from a configuration that others can read.
+    /// A file that can hold a password separately from a configuration that other users can read.
     pub(super) environment_file: Option<PathBuf>,
-    /// Names of the directories that systemd makes for it: in `/var/lib`, in `/var/log` and in `/run`.
+    /// The names of the directories that systemd creates in `/var/lib`, `/var/log` and `/run`, respectively.
     pub(super) state_directory: Option<String>,
     pub(super) logs_directory: Option<String>,
     pub(super) runtime_directory: Option<String>,
-    /// The files that it reads.
+    /// The files that the service reads.
     pub(super) reads: BTreeSet<PathBuf>,
-    /// The other directories in which it writes.
+    /// The other directories that the service writes to.
     pub(super) writes: BTreeSet<PathBuf>,
     pub(super) runs_workloads: bool,
     pub(super) runs_containers: bool,
     pub(super) command_key: Option<&'static str>,
 }
 
-/// A key of the configuration that names a program of the operator's.
+/// Returns a configuration key that is set to one of the operator's own programs, if there is one.
 pub(super) fn command_key(config: &Config) -> Option<&'static str> {
     if config.alert.command.is_some() {
         return Some("alert.command");
@@ -91,7 +91,7 @@ pub(super) fn command_key(config: &Config) -> Option<&'static str> {
 }
 
 impl Unit {
-    /// The node's unit in the package, for a host with the default paths.
+    /// Returns the packaged node unit, which uses the default paths.
     pub(super) fn packaged() -> Self {
         let mut unit = Self {
             name: NODE.to_owned(),
@@ -105,7 +105,7 @@ impl Unit {
         unit
     }
 
-    /// Has the service read the same optional file as root's commands, whichever user runs it.
+    /// Makes the service read the same optional configuration file as root's commands, regardless of its user.
     pub(super) fn read_roots_config(&mut self) {
         self.environment.insert("XDG_CONFIG_HOME".to_owned(), "/etc".to_owned());
     }
@@ -118,7 +118,7 @@ impl Unit {
         matches!(self.user.as_str(), "root" | "0")
     }
 
-    /// The name and the text of each file, the service's own first.
+    /// Returns the name and content of each unit file, starting with the service itself.
     pub(super) fn files(&self) -> Vec<(&str, String)> {
         let mut files = vec![(self.name.as_str(), self.text())];
         if self.runs_workloads {
@@ -175,7 +175,7 @@ WantedBy=multi-user.target
             format!("After=network-online.target time-sync.target{keepers}"),
         ];
         if self.program == Path::new(PACKAGED_PROGRAM) {
-            // The administrator's units outlive the package, and would then fail once a second for ever.
+            // Units in `/etc` remain after the package is removed, and would otherwise fail every second forever.
             lines.push(format!("Documentation=man:postroad(1)\nConditionFileIsExecutable={PACKAGED_PROGRAM}"));
         }
         lines.extend(self.writes.iter().map(|directory| format!("RequiresMountsFor={}", listed(directory))));
@@ -203,13 +203,14 @@ WantedBy=multi-user.target
             lines.push(format!("RuntimeDirectory={name}\nRuntimeDirectoryPreserve=yes"));
         }
         if self.is_node() {
-            // Another start changes nothing for a node that was removed from its cluster, or has none.
+            // Restarting does not help a node that was removed from its cluster or never joined one.
             lines.push(format!("RestartPreventExitStatus={}", Kind::Refused.exit_status()));
         }
         lines
     }
 
-    /// Ports below 1024, and for a node larger socket buffers than the system's limit.
+    /// Returns the user, capability and sandbox settings. The capabilities allow ports below 1024 and, for a node,
+    /// socket buffers above the system limit.
     fn rights(&self) -> Vec<String> {
         let capabilities = if self.is_node() { "CAP_NET_ADMIN CAP_NET_BIND_SERVICE" } else { "CAP_NET_BIND_SERVICE" };
         let user = format!("User={}\nAmbientCapabilities={capabilities}", self.user);
@@ -217,7 +218,7 @@ WantedBy=multi-user.target
         if let Some(what) = programs {
             return vec![format!("# There is no sandbox, because the needs of {what} are unknown."), user];
         }
-        // Without this, root could not read a key that is closed to all but another owner.
+        // Without this capability, root could not read a key that only its owner may read.
         let files = if self.is_root() { " CAP_DAC_OVERRIDE" } else { "" };
         let mut lines = vec![
             "# The service needs only sockets and its own files.".to_owned(),
@@ -231,7 +232,7 @@ WantedBy=multi-user.target
         lines
     }
 
-    /// Whether it needs anything within these directories, by its name or through a symbolic link.
+    /// Returns whether the service needs any path in these directories, directly or through a symbolic link.
     fn uses(&self, directories: &[&str]) -> bool {
         let paths = self.reads.iter().chain(&self.writes).chain([&self.program]);
         let resolved = paths.flat_map(|path| path.ancestors()).flat_map(|path| [Ok(path.into()), path.canonicalize()]);
@@ -260,7 +261,7 @@ TriggerLimitIntervalSec=0
     fn keeper_service(&self) -> String {
         let program = listed(&self.program);
         let user = &self.user;
-        // The node is not ordered after the engine, since an engine that hangs must not keep it from starting.
+        // Only keepers are ordered after the engine. A hung engine must not prevent the node from starting.
         let engine = if self.runs_containers { " docker.service" } else { "" };
         format!(
             "[Unit]
@@ -292,7 +293,7 @@ TimeoutStopSec=65min
     }
 }
 
-/// The path itself, or the nearest directory above it that a list of paths can name.
+/// Returns the path, or its nearest ancestor that can be written in a unit's path list.
 pub(super) fn nameable(path: &Path) -> &Path {
     let is_plain = |path: &&Path| !path.to_string_lossy().contains(|letter: char| letter.is_ascii_control());
     path.ancestors().find(is_plain).unwrap_or(path)

@@ -1,4 +1,4 @@
-//! The lines of `status` about each part of a node: a few for everybody, and all with `--verbose`.
+//! The lines of `status` about a node's components. A few are always shown, and the rest need `--verbose`.
 
 use postroad_admin::model::{lanes, media};
 use postroad_api::status::{
@@ -17,19 +17,19 @@ use postroad_host::output::format::{self, plural};
 
 use crate::cli::milliseconds;
 
-/// The node's own links that are shown without `--verbose`.
+/// The number of the node's own links that are shown without `--verbose`.
 const LINKS_SHOWN: usize = 3;
 
-/// A noun, and what there is to say about it. An empty noun continues the one before.
+/// A label and its text. An empty label continues the previous entry.
 pub(super) type Line = (&'static str, String);
 
-/// What the fleet runs beside its workloads, as far as there is any.
+/// Returns the lines for whatever the cluster runs other than workloads.
 pub(super) fn services(status: &Status, is_verbose: bool) -> Vec<Line> {
     let mut lines = Vec::new();
     if is_verbose || status.link_count > 0 {
         lines.push(("links", links_line(status)));
     }
-    // The links that lead to replicas are how workloads are reached, which their own lines say.
+    // Hide links that lead to replicas, because the workloads' own lines already cover them.
     let links: Vec<_> = status.links.iter().filter(|link| is_verbose || !link.id.leads_to_replica()).collect();
     let shown = if is_verbose { links.len() } else { LINKS_SHOWN };
     lines.extend(links.iter().take(shown).map(|link| ("", link_line(link, &status.node.name))));
@@ -55,7 +55,7 @@ pub(super) fn services(status: &Status, is_verbose: bool) -> Vec<Line> {
     lines
 }
 
-/// How the cluster and this node work inside.
+/// Returns the lines about the internals of the cluster and this node.
 pub(super) fn internals(status: &Status) -> Vec<Line> {
     let mut lines = vec![("node", status.node.name.to_string()), ("can lose", can_lose_line(status))];
     match &status.control {
@@ -82,7 +82,7 @@ pub(super) fn internals(status: &Status) -> Vec<Line> {
         lines.push(("relay", text));
     }
     lines.extend([("watch", watch_line(status)), ("format", format!("level {}", status.level))]);
-    // A joining host compares it, so it is shown where tokens are made.
+    // Joining hosts verify the fingerprint, so show it on the nodes that create tokens.
     if let (Some(_), Some(fingerprint)) = (&status.control, &status.fingerprint) {
         lines.push(("authority", fingerprint.clone()));
     }
@@ -118,7 +118,7 @@ fn control_line(control: &ControlView, now: WallTime) -> String {
         format!(", slowest follower {} answered {} ms ago{behind}", member.name, member.silent_ms.unwrap_or_default())
     });
     let log = format::count(control.log);
-    // Only the leader knows which of them answer.
+    // Only the leader knows which voters are reachable.
     let there =
         if control.voters().all(|member| member.live.is_some()) { format!("{there} of ") } else { String::new() };
     format!("{there}{voters} voting{learners}, {leader}, log {log}{slowest}")
@@ -154,7 +154,7 @@ fn links_line(status: &Status) -> String {
         Some(fleet) => plural(fleet, "flow"),
         None => format!("{} on {}", plural(status.flows.open, "flow"), status.node.name),
     };
-    // The most frequent code is more useful than a count.
+    // The most frequent error code is more useful than a count.
     let reasons = status.flows.refused_by_reason.values().flatten().max_by_key(|(_, count)| **count);
     let max = reasons.map_or_else(String::new, |(code, _)| format!(", most for {code}"));
     let refused = match status.flows.refused {

@@ -1,5 +1,5 @@
-//! `postroad workload adopt`, and `workload check` before it: a running container or Compose project becomes the first
-//! replica of a workload, as it runs (AV-10).
+//! `postroad workload adopt`, and the `workload check` that precedes it. Adoption turns a running container or Compose
+//! project into a workload's first replica without restarting it (AV-10).
 
 use std::{collections::BTreeMap, slice};
 
@@ -48,13 +48,14 @@ use super::{
 };
 use crate::cli::{Context, confirm};
 
-/// What is to be adopted.
+/// Selects what to adopt.
 #[derive(Clone, Debug, Args)]
 pub(super) struct Which {
-    /// The running container, by its name or id [default: the project, or else the container, with the workload's name]
+    /// The name or id of the running container [default: the project or, failing that, the container named like the
+    /// workload]
     #[arg(long, value_name = "NAME", value_parser = engine_name, conflicts_with = "project")]
     container: Option<String>,
-    /// The running Compose project, by its name
+    /// The name of the running Compose project
     #[arg(long, value_name = "NAME", value_parser = engine_name)]
     project: Option<String>,
 }
@@ -64,11 +65,11 @@ fn engine_name(text: &str) -> Result<String, String> {
     is_engine_name(text).then(|| text.to_owned()).ok_or_else(wrong)
 }
 
-/// An original, and the host on which it runs.
+/// A container or project to adopt, and the host that it runs on.
 struct Found {
     host: EngineHost,
     description: Description,
-    /// What its replicas may do on other hosts beyond the usual.
+    /// The extra privileges that its replicas would have on other hosts.
     privileges: Vec<String>,
     warnings: Vec<String>,
 }
@@ -82,7 +83,7 @@ impl Which {
         };
         let answers = hosts.ask::<Option<Description>>(client, &Task::Describe(query))?;
         let mut found: Vec<_> = answers.into_iter().filter_map(|(host, found)| Some((host, found?))).collect();
-        // A stopped namesake on another host is no rival of one that runs.
+        // Prefer a running match over stopped ones with the same name on other hosts.
         if found.iter().any(|(_, description)| !description.containers.is_empty()) {
             found.retain(|(_, description)| !description.containers.is_empty());
         }
@@ -102,7 +103,7 @@ impl Which {
                 "Name it with --container or --project, as docker ps or docker compose ls does; and its node with --on",
             ));
         };
-        // A host reports this obstacle for every mount, to stop older commands, which would adopt without the mounts.
+        // Hosts report this obstacle for every mount, in order to block older CLIs that would adopt without the mounts.
         if description.definition.is_some() {
             description.obstacles.retain(|obstacle| obstacle.code != code::AVAILABILITY_HAS_MOUNTS.as_str());
         }
@@ -110,7 +111,7 @@ impl Which {
         if description.warnings.iter().any(is_about_selinux) && !may_have_selinux(client, slice::from_ref(&host.node)) {
             description.warnings.retain(|warning| !is_about_selinux(warning));
         }
-        // The definition is read here, since a compromised host could leave these out of its own findings.
+        // Derive the privileges locally, because a compromised host could omit them from its findings.
         let privileges = description.definition.as_ref().map_or(Ok(Vec::new()), privileges).unwrap_or_else(|reason| {
             let message = format!("{} has sent a definition that cannot be used: {reason}", host.node);
             let hint = "Check that all nodes run the same release: postroad node list";
@@ -122,7 +123,7 @@ impl Which {
 }
 
 impl Found {
-    /// What was found, for people, apart from its mounts. `on` are the nodes that it is to have, the original's first.
+    /// Describes what was found, except for mounts. `on` lists the workload's nodes, starting with the original's.
     fn lines(&self, name: &Name, containers: &ContainerSpec, on: &[String]) -> Vec<String> {
         let node = &self.host.node;
         let anchor = containers.anchor().map(|anchor| match on.get(1) {
@@ -143,7 +144,7 @@ impl Found {
         [place].into_iter().chain(images).chain(privileges).chain(anchor).collect()
     }
 
-    /// What it would use of its host. The files of a `config` are not read yet.
+    /// Returns the mounts and host resources that it would use. The files of `config` mounts are not read yet.
     fn containers(&self, name: &Name, kinds: &BTreeMap<String, MountKind>) -> Result<ContainerSpec, Failure> {
         let mounted = &self.description.mounted;
         let image_volumes = &BTreeMap::new();
@@ -152,12 +153,13 @@ impl Found {
         Ok(ContainerSpec { mounts: settled.mounts, host_uses, ..ContainerSpec::default() })
     }
 
-    /// The warnings that apply.
+    /// Returns the warnings that apply. Those about other hosts are dropped if the workload `stays` on its node.
     fn notes(&self, stays: bool) -> impl Iterator<Item = &Obstacle> {
         self.description.warnings.iter().filter(move |note| !stays || !mounts::OF_OTHER_HOSTS.contains(&&*note.code))
     }
 
-    /// The obstacle if no second node of `on` has a working engine (AV-3). One node that is named alone needs none.
+    /// Returns an obstacle if no second node in `on` has a working engine (AV-3). A single explicit node needs no
+    /// spare.
     fn lack_of_spare(&self, page: &EnginePage, on: &[String], fits: impl Fn(&EngineHost) -> bool) -> Option<Obstacle> {
         let hosts = Hosts::choose(page, None, on).map(|hosts| hosts.usable).unwrap_or_default();
         let has_spare = hosts.iter().any(|host| host.id != self.host.id && fits(host));
@@ -171,7 +173,7 @@ impl Found {
         })
     }
 
-    /// The workload that the flags make of it, with its URLs, and still without its definition.
+    /// Builds the workload from the flags, including its URLs but not yet its definition.
     fn draft(&self, context: &Context, name: &Name, flags: &Flags) -> Result<Draft, Failure> {
         let kind = if self.description.is_project { ContainerKind::Compose } else { flags.kind().unwrap_or_default() };
         flags.check_kind(name, Some(kind))?;
@@ -180,7 +182,7 @@ impl Found {
         Ok(draft)
     }
 
-    /// Adds what `adopt` would refuse of the service, the port and the URLs, and returns its warnings.
+    /// Adds the obstacles that `adopt` would find in the service, port and URL flags. Returns the warnings.
     fn check_flags(
         &self,
         context: &Context,
@@ -191,14 +193,14 @@ impl Found {
         let mut draft = self.draft(context, name, flags)?;
         obstacles.extend(find_taken(&context.client()?, &draft.spec)?);
         let warnings = std::mem::take(&mut draft.warnings);
-        // With an obstacle there may be no definition.
+        // The definition may be missing if there are obstacles.
         if self.description.obstacles.is_empty() {
             draft.define(&self.description, flags, service_with_port)?;
         }
         Ok(warnings)
     }
 
-    /// Its data, as that would be in a workload with this specification.
+    /// Describes its data as it would be in a workload with this spec.
     fn data<'a>(&'a self, name: &'a Name, spec: &'a WorkloadSpec) -> Subject<'a> {
         let original = self.description.containers.iter().map(|container| container.id.clone()).collect();
         Subject { name, spec, owner: &self.host.node, original }
@@ -218,7 +220,7 @@ fn as_obstacle(failure: Failure) -> Obstacle {
     finding(&failure.code, failure.message, failure.hint.unwrap_or_default())
 }
 
-/// Checks a workload, or else the adoption of what has its name.
+/// Checks a workload. If none has this name, checks whether a container or project can be adopted.
 pub(super) fn check(
     context: &Context,
     name: &Name,
@@ -336,7 +338,7 @@ pub(super) fn adopt(
     mounts::check_anchor(&draft, &containers)
         .map_err(|failure| failure.hint(format!("Keep it on {node}, by leaving out --on, --replicas and --kind; or declare what holds no data, with --mount NAME=KIND")))?;
     if containers.anchor().is_some() {
-        // Its data begins where it is.
+        // List the original's node first, because the data is there.
         let place = draft.spec.on.iter().position(|listed| *listed == node).unwrap_or_default();
         draft.spec.on[..=place].rotate_right(1);
     }

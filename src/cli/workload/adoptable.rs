@@ -1,4 +1,4 @@
-//! `postroad workload list --adoptable`: the containers and Compose projects that run on the hosts and are no workloads.
+//! `postroad workload list --adoptable`: lists the running containers and Compose projects that are not workloads.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -21,11 +21,10 @@ use serde_json::json;
 
 use crate::cli::Context;
 
-/// How long all hosts together are awaited. It leaves a host the time to say that its engine hangs, and the console
-/// waits much longer.
+/// The overall timeout for all hosts. It gives a host time to report a hung engine, and is well below the console's.
 const WAIT_MAX: Duration = Duration::from_secs(10);
 
-/// How much of a container's name goes into that of its workload. The rest of a name's length is room for a number.
+/// The maximum length of a container name within a workload name. It leaves space for a numeric suffix.
 const STEM_BYTES_MAX: usize = 56;
 
 pub(super) fn list(context: &Context) -> Result<Output, Failure> {
@@ -64,8 +63,8 @@ fn describe_failure(node: &str, failure: &Failure) -> String {
     format!("a host gave no answer; {}", failure.message)
 }
 
-/// One row for each project and each other container of a node. `adopted` are the names of the originals there, and
-/// `taken` those of all workloads.
+/// Builds one row per project and per standalone container on a node. `adopted` has the names of the originals on that
+/// node, and `taken` has the names of all workloads.
 fn group(node: &str, containers: &[RunningContainer], adopted: &[&str], taken: &[&str]) -> Vec<Adoptable> {
     let mut groups: BTreeMap<(&str, bool), Vec<&RunningContainer>> = BTreeMap::new();
     for container in containers {
@@ -75,7 +74,7 @@ fn group(node: &str, containers: &[RunningContainer], adopted: &[&str], taken: &
     }
     let mut rows = Vec::new();
     for ((name, is_project), members) in groups {
-        // The cluster also refuses a project of which one container was adopted alone.
+        // The cluster also rejects a project if one of its containers was adopted individually.
         let is_adopted =
             adopted.contains(&name) || members.iter().any(|member| adopted.contains(&member.name.as_str()));
         if is_adopted || !is_engine_name(name) {
@@ -99,7 +98,7 @@ fn distinct<'a>(texts: impl Iterator<Item = &'a String>) -> Vec<String> {
     texts.filter(|text| !text.is_empty()).cloned().collect_set().into_iter().collect()
 }
 
-/// A valid name that is close to the engine's, and not taken. A name without a letter or a digit gives none.
+/// Derives a valid, unused workload name from the engine's name. Returns `None` if that has no letters or digits.
 fn free_name(name: &str, taken: &[&str]) -> Option<Name> {
     let words: Vec<&str> =
         name.split(|letter: char| !letter.is_ascii_alphanumeric()).filter(|word| !word.is_empty()).collect();

@@ -1,4 +1,5 @@
-//! The verbs that change a workload's definition: `add`, `set`, `apply` and `rollback`. Each is a plan of one step.
+//! The subcommands that change a workload's definition: `add`, `set`, `apply` and `rollback`. Each runs a one-step
+//! plan.
 
 use std::path::Path;
 
@@ -26,11 +27,11 @@ use super::{
 };
 use crate::cli::{Context, certificate, confirm, options::Parsed, passphrase, read};
 
-/// Whether the result of a change ends with the command that undoes it.
+/// Whether to print an undo command after a change.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Undo {
     Printed,
-    /// For the files of a fleet. The way back is the earlier file, and a command would make the cluster differ from both.
+    /// For fleet files. The undo is to apply the previous file, and a command would make the cluster match neither.
     LeftOut,
 }
 
@@ -43,7 +44,7 @@ pub(super) fn add(context: &Context, name: &Name, flags: &Flags, yes: bool, deta
     add_draft(context, draft, &Following { detach, timeout: None }).map(|output| with_undo(name, output))
 }
 
-/// Adds a workload, and waits until it runs and its original has a keeper. Otherwise the original is given back.
+/// Adds a workload and waits until it is running and any original has a keeper. On timeout, gives the original back.
 pub(super) fn add_draft(context: &Context, draft: Draft, following: &Following) -> Result<Output, Failure> {
     let answer = context.change(Wanted::Workload(&draft))?;
     await_addition(context, draft, answer, following)
@@ -58,7 +59,7 @@ fn await_addition(context: &Context, draft: Draft, answer: Output, following: &F
     conclude_addition(context, draft, output)
 }
 
-/// The result of an addition, from the output of its wait.
+/// Builds the result of an addition from the output of its wait.
 pub(super) fn conclude_addition(context: &Context, draft: Draft, output: Output) -> Result<Output, Failure> {
     let Draft { name, spec, original, mut warnings, mut done, .. } = draft;
     warnings.extend(addresses::odd_paths(&spec.from));
@@ -86,7 +87,7 @@ fn replica_warnings(workload: &Workload) -> Vec<String> {
         .collect()
 }
 
-/// The nodes that have reported that they accept none of the workload's HTTP requests.
+/// Returns a warning for each ingress node that reports it cannot accept the workload's HTTP requests.
 fn closed_ingresses(workload: &Workload) -> Vec<String> {
     let is_ingress = |node: &String| workload.spec.from.get(node).is_some_and(|at| HttpAddresses::new(at).is_some());
     let closed = workload.status.iter().flat_map(|status| &status.closed);
@@ -98,12 +99,12 @@ fn with_undo(name: &Name, output: Output) -> Output {
     Output { human: format!("{}\n{undo}", output.human), ..output }
 }
 
-/// The result of a command that does not wait.
+/// Builds the result of a command that does not wait.
 fn at_once(answer: Output, outcome: Outcome) -> Result<Output, Failure> {
     Ok(outcome.mark(Output { human: text::state(&read(&answer)?), ..answer }))
 }
 
-/// The result of a wait for something other than a rollout.
+/// Sets the outcome of a wait for anything other than a rollout.
 pub(super) fn waited(output: Output) -> Output {
     if output.exit.is_some() { Outcome::TimedOut.mark(output) } else { Outcome::Done.mark(output) }
 }
@@ -124,7 +125,7 @@ pub(super) fn set(
         let lines = format!("workload {name} changes:{}", update.lines());
         ProgressOutput::new(context.style, context.global.json).line(lines);
     }
-    // Scripts have always been able to leave a file out, so only a person is asked.
+    // Only ask interactively, because scripts have always been allowed to omit a file.
     if update.warning.is_some() && passphrase::is_interactive() {
         confirm(yes, "the workload loses the settings of the files that are left out")?;
     }
@@ -132,7 +133,7 @@ pub(super) fn set(
         let spec = &draft.spec.clone();
         let owner = owner(&before).map_or("", String::as_str);
         let subject = data::measure::Subject { name, spec, owner, original: Vec::new() };
-        // A script is not asked, and gets the warning with the result.
+        // Scripts are not asked. They get the warning with the result.
         if let Some(question) = standby::warn(&context.client()?, &subject, &mut draft)
             && passphrase::is_interactive()
         {
@@ -148,7 +149,7 @@ pub(super) fn set(
     set_draft(context, &before, draft, following, subject, Undo::Printed)
 }
 
-/// Changes a workload, and waits until the change has taken effect.
+/// Changes a workload and waits until the change has taken effect.
 pub(super) fn set_draft(
     context: &Context,
     before: &Workload,
@@ -185,7 +186,7 @@ fn await_change(
         (None, Some(_)) if wanted_status.is_none() => at_once(answer, Outcome::Deferred)?,
         (None, Some(goal)) => waited(wait(context, name, wanted_status, goal, following.timeout)?),
     };
-    // After a rollback this names only the changes that have stayed.
+    // After a rollback, this reflects only the changes that were kept.
     let after: Workload = read(&with_exact_spec(output.clone()))?;
     output.warnings.extend(replica_warnings(&after).into_iter().filter(|_| !following.detach));
     if after.spec.from != before.spec.from {
@@ -243,7 +244,7 @@ pub(super) fn apply(
     await_addition(context, draft, answer, following).map(|output| with_undo(&name, output))
 }
 
-/// A repeated `apply` still follows the rollout that the first one began.
+/// Handles an `apply` without changes. It still follows the rollout that an earlier `apply` started.
 fn nothing_to_change(context: &Context, page: Output, following: &Following) -> Result<Output, Failure> {
     let subject = Subject::deploy(read::<Workload>(&page)?.as_of);
     let followed = Follower::new(context, following).follow(page.clone(), subject)?;
@@ -258,7 +259,7 @@ pub(super) fn rollback(
     yes: bool,
     following: &Following,
 ) -> Result<Output, Failure> {
-    // A script must not wait for an answer, so only a person is asked. Both get a warning with the result.
+    // Only ask interactively, because a script must not block. The result includes a warning in both cases.
     let may_ask = !yes && passphrase::is_interactive();
     let revision = if may_ask { confirm_other_data(context, name, revision)? } else { revision };
     let answer = context.change(Wanted::Revision(name, revision))?;
@@ -272,8 +273,8 @@ pub(super) fn rollback(
     Ok(output)
 }
 
-/// Asks if a rollback leads to other data. Returns the revision that was judged, since the default may change while the
-/// person reads the question.
+/// Asks for confirmation if a rollback switches to different data. Returns the revision that was checked, because the
+/// default target may change while the prompt is open.
 fn confirm_other_data(context: &Context, name: &Name, revision: Option<u32>) -> Result<Option<u32>, Failure> {
     let (history, _) = present::history(&context.client()?, name)?;
     let Some(target) = revision.or(history.rollback_target) else { return Ok(None) };
@@ -286,7 +287,7 @@ fn confirm_other_data(context: &Context, name: &Name, revision: Option<u32>) -> 
     Ok(Some(target))
 }
 
-/// Follows the latest rollout. A workload that has had none is awaited until it runs.
+/// Follows the latest rollout. If there has been none, waits until the workload is running.
 pub(super) fn await_rollout(context: &Context, name: &Name, timeout: Option<u32>) -> Result<Output, Failure> {
     let (workload, answer) = present::workload(&context.client()?, name)?;
     let following = Following { detach: false, timeout };

@@ -1,4 +1,4 @@
-//! `postroad workload check`: which failures a workload would survive, and what prevents it from surviving more.
+//! `postroad workload check`: reports which failures a workload would survive, and what limits its availability.
 
 pub(super) mod addresses;
 mod losses;
@@ -23,10 +23,10 @@ use postroad_host::output::{
 use serde::Serialize;
 use serde_json::json;
 
-/// What no policy helps with (AV-55).
+/// The risks that no policy covers (AV-55).
 const NOT_COVERED: &str = "not checked: what its data holds, the databases that it uses, and your DNS records";
 
-/// What a program has to trust if visitors do not come from loopback. A container's address changes.
+/// What a server must trust if clients do not connect from loopback. It is any address, because container IPs change.
 pub(super) const FORWARDED_HEADERS: &str = "visitors do not come from 127.0.0.1, so its server must trust \
     X-Forwarded-Proto from any address; for gunicorn and uvicorn, set FORWARDED_ALLOW_IPS=*";
 
@@ -34,11 +34,11 @@ pub(super) const FORWARDED_HEADERS: &str = "visitors do not come from 127.0.0.1,
 #[derive(Default, Serialize)]
 pub(super) struct Report {
     pub(super) promises: Vec<String>,
-    /// The obstacles. With one, the exit status is not 0.
+    /// The obstacles. If there are any, the exit status is non-zero.
     pub(super) found: Vec<Obstacle>,
-    /// What the operator should know, and may have chosen.
+    /// Things that the operator should know about, but may have chosen deliberately.
     pub(super) notes: Vec<Obstacle>,
-    /// Whether `promises` names a loss that the workload would not survive. That alone is no obstacle.
+    /// Whether `promises` lists a failure that the workload would not survive. This alone is not an obstacle.
     #[serde(skip)]
     pub(super) has_outage: bool,
 }
@@ -69,12 +69,12 @@ impl Report {
     }
 }
 
-/// Only its status says that of a strict workload, and a change that is merely tried has no status.
+/// For a strict workload, only the status shows this. A dry run has no status, so the node list is used instead.
 fn has_no_failover(workload: &Workload) -> bool {
     workload.has_no_failover() || workload.status.is_none() && workload.spec.on.len() == 1
 }
 
-/// Every obstacle, and how long a takeover lasts (AV-4, AV-54).
+/// Reports all obstacles, and how long a failover takes (AV-4, AV-54).
 pub(super) fn report(workload: &Workload) -> Report {
     let found = workload.status.as_ref().map(|status| findings(workload, status)).unwrap_or_default();
     let redirect = super::text::redirected_check(workload);
@@ -100,7 +100,7 @@ pub(super) fn report(workload: &Workload) -> Report {
     Report { promises, found, notes, has_outage: losses::has_outage(workload) }
 }
 
-/// What the order of a project's services adds to each start, and so to a takeover.
+/// Describes the delay that dependencies between a project's services add to each start, and therefore to a failover.
 fn order_of_services(workload: &Workload) -> Option<String> {
     let services = &workload.status.as_ref()?.replicas.first()?.services;
     let seconds = services.iter().map(|service| service.waits_seconds_max).max().filter(|seconds| *seconds > 0);
@@ -112,7 +112,7 @@ fn order_of_services(workload: &Workload) -> Option<String> {
         .then(|| format!("at each start and takeover its services wait for each other: {}", parts.join(", and ")))
 }
 
-/// Where a workload of containers gets less than its kind could give.
+/// Returns notes on where a container workload is less available than its kind allows.
 fn notes(workload: &Workload) -> Vec<Obstacle> {
     let name = &workload.name;
     let spec = &workload.spec;
@@ -123,7 +123,7 @@ fn notes(workload: &Workload) -> Vec<Obstacle> {
         WorkloadKind::Process | WorkloadKind::Container => false,
     };
     let mut notes = Vec::new();
-    // Data allows no second replica, and on one node only a deployment has room for one.
+    // A workload with data cannot have a second replica, and only a deployment can run two on the same node.
     let is_free = containers.anchor().is_none();
     let update = if kind.has_services() { "each update of a service that does not overlap" } else { "each update" };
     if is_free
@@ -160,7 +160,7 @@ fn notes(workload: &Workload) -> Vec<Obstacle> {
     notes
 }
 
-/// What the workload's clients notice of a failure: the rules of its mode, and then the verdict on each loss.
+/// Describes how failures affect the workload's clients: the rules of its mode, then the forecast for each failure.
 pub(super) fn promises(workload: &Workload) -> Vec<String> {
     let mut promises = rules_of_mode(workload);
     if let Some(status) = &workload.status {
@@ -169,7 +169,7 @@ pub(super) fn promises(workload: &Workload) -> Vec<String> {
     promises
 }
 
-/// What follows from the specification alone. Whether the fleet allows a takeover is left to the verdict.
+/// Returns the rules that follow from the spec alone. The verdict covers whether the cluster can actually fail over.
 fn rules_of_mode(workload: &Workload) -> Vec<String> {
     let spec = &workload.spec;
     if has_no_failover(workload) {
@@ -197,7 +197,7 @@ fn rules_of_mode(workload: &Workload) -> Vec<String> {
     }
 }
 
-/// The rules of strict mode, which follow from the terms of the lease.
+/// Returns the rules of strict mode, which follow from the lease terms.
 fn rules_of_lease(workload: &Workload) -> Vec<String> {
     let terms: Terms = workload.spec.failover.terms();
     let takeover = if data::status(workload).is_some() || data::has_standby(&workload.spec) {
@@ -287,7 +287,7 @@ fn findings(workload: &Workload, status: &WorkloadStatus) -> Vec<Obstacle> {
     found
 }
 
-/// Whether it is the control nodes, and not the voting relays, that lack a majority without this node's host.
+/// Returns whether losing this node's host breaks the quorum of the control nodes rather than of the voting relays.
 fn lacks_control_nodes(status: &WorkloadStatus, node: &str) -> bool {
     let forecasts = status.verdict.iter().flat_map(|verdict| &verdict.hosts);
     let mut of_node =
@@ -310,7 +310,7 @@ mod tests {
         report(workload).output(&workload.name, style)
     }
 
-    // Every obstacle is listed with its code, among them that no second node is there.
+    // Every obstacle is listed with its code, including the missing second node.
     #[test]
     fn every_obstacle_has_a_code() {
         let status = json!({
@@ -434,7 +434,7 @@ mod tests {
         assert!(text.contains("a node of an earlier release has answered") && !text.contains("it moves"), "{text}");
     }
 
-    // What the operator has chosen is a note, and no obstacle.
+    // A deliberate choice by the operator is a note, not an obstacle.
     #[test]
     fn a_strict_deployment_and_a_missing_tie_are_noted() {
         let spec = json!({ "containers": { "kind": "deployment", "is_untied": true } });
@@ -465,7 +465,7 @@ mod tests {
         }
     }
 
-    // AV-54: it says what is promised, and what is not.
+    // AV-54: the check states what is guaranteed and what is not.
     #[test]
     fn av54_the_bounds_follow_from_the_terms() {
         let mut workload = Workload {

@@ -1,4 +1,5 @@
-//! `postroad workload data`: who has a workload's data, how old its copy is, and deleting what a node no longer needs.
+//! `postroad workload data`: shows where a workload's data is and how old its copy is, and deletes data that a node no
+//! longer needs.
 
 pub(super) mod fencing;
 pub(super) mod follow;
@@ -38,13 +39,13 @@ fn mounts(spec: &WorkloadSpec, kind: MountKind) -> impl Iterator<Item = &Mount> 
     spec.containers.iter().flat_map(|containers| &containers.mounts).filter(move |mount| mount.kind == kind)
 }
 
-/// The volumes and paths that hold a workload's data, all of them.
+/// Lists all volumes and paths that hold a workload's data.
 fn places(spec: &WorkloadSpec) -> String {
     let all = mounts(spec, MountKind::Data).map(Mount::storage).chain(spec.data.directories.clone()).collect_set();
     printable(&all.into_iter().collect::<Vec<_>>().join(", ")).into_owned()
 }
 
-/// What a command says of a workload that has no owner and standby.
+/// Returns the message and hint for a workload that has no standby.
 pub(super) fn lack_of_standby(workload: &Workload) -> (String, String) {
     let name = &workload.name;
     match data::owner(workload).filter(|_| data::has_data(&workload.spec)) {
@@ -64,7 +65,7 @@ pub(super) fn lack_of_standby(workload: &Workload) -> (String, String) {
     }
 }
 
-/// The state of a workload's data, for a command that needs a standby.
+/// Returns the data status, or fails if the workload has no standby.
 fn required(workload: &Workload) -> Result<&DataStatus, Failure> {
     data::status(workload).ok_or_else(|| {
         let (message, hint) = lack_of_standby(workload);
@@ -112,7 +113,7 @@ pub(super) fn show(context: &Context, name: &Name) -> Result<Output, Failure> {
     Ok(Output { data, human: text.join("\n"), ..answer })
 }
 
-/// The lines that `workload show` has too.
+/// Prints the lines that are shared with `workload show`.
 pub(super) fn describe(name: &Name, data: &DataStatus, style: Style, line: &mut impl FnMut(&str, String)) {
     let node = |node: &String| {
         if data.is_unreachable(node) { format!("{node}, which is {}", style.bad("unreachable")) } else { node.clone() }
@@ -179,7 +180,7 @@ pub(super) fn describe(name: &Name, data: &DataStatus, style: Style, line: &mut 
     for old in data.replaced.iter().filter(|old| !data.discarding.contains(&old.node)) {
         let since = relative_time(old.since, now());
         line("replaced", format!("{} was the owner until {since}, and keeps its data", old.node));
-        // Without the owner's data, that of a former owner may be the newest that is left.
+        // If the owner's data is unavailable, a former owner may have the newest remaining data.
         if !data.is_doubted && data.loss().is_none() && !data.is_unreachable(&data.owner) {
             line("next", format!("To delete that: postroad workload data {name} --discard {}", old.node));
         }
@@ -189,7 +190,7 @@ pub(super) fn describe(name: &Name, data: &DataStatus, style: Style, line: &mut 
     }
 }
 
-/// What a command says once a workload with data has got other nodes.
+/// Describes the owner and standby after the nodes of a workload with data have changed.
 pub(super) fn introduction(workload: &Workload) -> Vec<String> {
     let Some((data, name)) = data::status(workload).zip(Some(&workload.name)) else { return Vec::new() };
     let owner = &data.owner;
@@ -212,7 +213,7 @@ pub(super) fn introduction(workload: &Workload) -> Vec<String> {
     lines
 }
 
-/// Where the data of a workload that is removed stays.
+/// Describes where a removed workload's data remains.
 pub(super) fn remains(workload: &Workload) -> Vec<String> {
     let Some(owner) = data::owner(workload) else { return Vec::new() };
     if !data::has_data(&workload.spec) {
@@ -234,14 +235,14 @@ pub(super) fn discard(context: &Context, name: &Name, node: &str, yes: bool) -> 
     let before: Workload = read(&present::settled_workload(&client, name)?)?;
     let data = required(&before)?;
     let places = places(&before.spec);
-    // The question must not call a mistyped name a standby.
+    // Check that the node exists, so that the prompt does not describe a mistyped name as a standby.
     client.send(endpoint::NODE_SHOW.request(segment(node)?))?;
     let whose = match data.replaced.iter().find(|old| old.node == node) {
         Some(_) => "It was the owner, so what was written there after its last copy exists nowhere else",
         None => "That is its copy",
     };
     let what = format!("{node} deletes all that it has of {name} in {places}. {whose}");
-    // The cluster refuses the owner, but the answer must not depend on that.
+    // The cluster also rejects this, but do not rely on that after the user has confirmed.
     if data.owner == node {
         return Err(Failure::refused(code::DATA_IN_THE_WAY.as_str(), format!("{node} owns the data of {name}"))
             .hint(format!("See which other nodes have some: postroad workload data {name}")));

@@ -1,4 +1,4 @@
-//! `postroad workload disable`: ends a workload's failover, or gives an adopted original back (AV-63, AV-65).
+//! `postroad workload disable`: disables a workload's failover, or gives back an adopted original (AV-63, AV-65).
 
 use postroad_api::{
     Failure, Output,
@@ -66,7 +66,7 @@ pub(super) fn disable(context: &Context, name: &Name, on: Option<&str>, yes: boo
     Ok(output)
 }
 
-/// Has a node write the project as an ordinary one, and returns the steps by which the operator can leave.
+/// Asks a node to export the workload as a plain Compose project. Returns the steps for running it without Postroad.
 fn export(context: &Context, name: &Name, node: &str) -> Result<String, Failure> {
     let path: String = jobs::run(&context.client()?, node, Task::ExportProject { workload: name.clone() })?;
     Ok(format!(
@@ -76,7 +76,7 @@ fn export(context: &Context, name: &Name, node: &str) -> Result<String, Failure>
     ))
 }
 
-/// Waits until only the survivor serves. Containers keep serving on their old node until the new node is prepared.
+/// Waits until only `survivor` serves. Containers keep serving on their old node until the new node is prepared.
 fn await_move(context: &Context, before: &Workload, survivor: &str, changed: Output) -> Result<Output, Failure> {
     let name = &before.name;
     let after: Workload = read(&changed)?;

@@ -1,4 +1,4 @@
-//! `postroad node drain|resume`: takes a node out of DNS and moves its replicas to other nodes, and undoes that.
+//! `postroad node drain|resume`: removes a node from DNS and moves its replicas elsewhere, or returns it to service.
 
 use std::{
     thread::sleep,
@@ -14,13 +14,13 @@ use serde_json::json;
 use super::{data::follow::follow, wait::wait};
 use crate::cli::Context;
 
-/// How long a drain waits for `health.dns_command`: the pause of a new leader, and a run that takes all its time.
+/// How long a drain waits for `health.dns_command`: a new leader's initial delay plus one run that hits its timeout.
 const DNS_WAIT: Duration = Duration::from_secs(35);
 
 const DNS_POLL_INTERVAL: Duration = Duration::from_millis(500);
 
-/// Waits until the leader's command has taken a drained node out of DNS, and returns whether it has. Where the operator
-/// has to see to that, it adds a warning.
+/// Waits until the leader's DNS command has removed a drained node. Returns `false` on timeout. Adds a warning if the
+/// operator has to update DNS manually.
 fn leave_dns(context: &Context, node: &str, progress: &ProgressOutput, warnings: &mut Vec<String>) -> bool {
     let began = Instant::now();
     loop {
@@ -51,7 +51,7 @@ fn leave_dns(context: &Context, node: &str, progress: &ProgressOutput, warnings:
     }
 }
 
-/// Drains a node, and waits until it has left DNS and each of its workloads runs without it.
+/// Drains a node, and waits until it is out of DNS and all its workloads have moved.
 pub(in crate::cli) fn begin(context: &Context, node: &str) -> Result<Output, Failure> {
     let node = segment(node)?;
     let (page, _) = context.call(endpoint::NODE_DRAIN.request(node))?;
@@ -86,7 +86,7 @@ pub(in crate::cli) fn begin(context: &Context, node: &str) -> Result<Output, Fai
     Ok(Output { exit, ..output }.warn(warnings))
 }
 
-/// Lets a node run workloads again.
+/// Allows a node to run workloads again.
 pub(in crate::cli) fn end(context: &Context, node: &str) -> Result<Output, Failure> {
     let node = segment(node)?;
     let output = context.send(endpoint::NODE_RESUME.request(node))?;

@@ -1,5 +1,7 @@
-//! `postroad workload set --dry-run`: what a change would do, and what a check would find after it. A control node
-//! tries the change on a copy of the cluster's state, and so refuses what it would refuse in earnest.
+//! `postroad workload set --dry-run`: shows what a change would do, and what a check would find afterwards.
+//!
+//! A control node applies the change to a copy of the cluster state, so a dry run is rejected for the same reasons as
+//! the real change.
 
 use postroad_api::{
     Failure, Output, endpoint,
@@ -30,7 +32,7 @@ use super::{
 };
 use crate::cli::Context;
 
-/// These flags are judged only by pulling, building or sending images, or by making the sources of mounts.
+/// Flags that cannot be evaluated without pulling, building or pushing images, or creating mount sources.
 const NEED_HOSTS: [&str; 5] = ["image", "compose", "build", "push", "mount"];
 
 pub(super) fn set(context: &Context, name: &Name, flags: &Flags) -> Result<Output, Failure> {
@@ -71,11 +73,11 @@ pub(super) fn set(context: &Context, name: &Name, flags: &Flags) -> Result<Outpu
     let mut lines = vec![heading];
     lines.extend(plan.iter().map(|line| format!("  {}", printable(line))));
     lines.push(report.output(name, context.style).human);
-    // The change would be accepted whatever the check finds, so a finding does not decide the exit status.
+    // Findings do not affect the exit status, because the change would be accepted regardless.
     Ok(Output::new(json!({ "workload": name, "plan": plan, "check": report }), lines.join("\n")).warn(warnings))
 }
 
-/// What the replicas would notice of a change.
+/// Describes how a change would affect the replicas.
 fn effects(before: &Workload, after: &Workload) -> Vec<String> {
     let Some(status) = before.status.as_ref().filter(|status| status.is_wanted()) else {
         return vec!["it is stopped, so the change takes effect at its next start".to_owned()];
@@ -89,7 +91,7 @@ fn effects(before: &Workload, after: &Workload) -> Vec<String> {
     } else if Goal::without_rollout(&before.spec, spec, after) == Some(Goal::Replaced) {
         effects.push("its replicas restart".to_owned());
     }
-    // The gaps of a project are named service by service.
+    // Downtime in a project is reported per service instead.
     if !effects.is_empty() && is_strict && !WorkloadKind::new(spec.kind()).has_services() {
         effects.push("it is down between the stop of the old replica and the start of the new one".to_owned());
     }
@@ -117,7 +119,7 @@ fn effects(before: &Workload, after: &Workload) -> Vec<String> {
     effects
 }
 
-/// Whether the present status still says where the workload may run, and what each loss would do to it.
+/// Returns whether the current status's candidate nodes and failure forecast still apply after the change.
 fn keeps_status(before: &WorkloadSpec, after: &WorkloadSpec) -> bool {
     before.on == after.on
         && before.unordered == after.unordered
@@ -130,8 +132,8 @@ fn keeps_status(before: &WorkloadSpec, after: &WorkloadSpec) -> bool {
         && before.from == after.from
 }
 
-/// The check of a workload that the leader has yet to place: its specification, its data and its nodes. The verdict on
-/// losses needs the voters and the spares, which the leader chooses only after the change.
+/// Checks the spec, data and nodes of a workload that the leader has not placed yet. There is no failure forecast,
+/// because the leader only chooses voters and spares after the change.
 fn foresee(client: &Client, before: &Workload, mut after: Workload) -> Result<Report, Failure> {
     let name = &before.name;
     let engines = jobs::engines(client)?;
@@ -156,7 +158,7 @@ fn foresee(client: &Client, before: &Workload, mut after: Workload) -> Result<Re
     Ok(report)
 }
 
-/// Adds the named nodes that could not run the workload, and whether enough others are left.
+/// Reports the listed nodes that could not run the workload, and whether enough nodes remain.
 fn judge_nodes(before: &Workload, spec: &WorkloadSpec, page: &HostPage, engines: &EnginePage, report: &mut Report) {
     let is_for_any = spec.on.is_empty();
     let mut fit = 0;
@@ -207,7 +209,7 @@ mod tests {
 
     use super::{super::flags::tests::parse, *};
 
-    /// A strict workload that runs on `a`, and the same after these flags.
+    /// Returns a strict workload that runs on `a`, before and after applying these flags.
     fn changed(flags: &str) -> (Workload, Workload) {
         let replica = json!({ "node": "a", "epoch": 1, "since": 0, "is_old": false, "usage": ReplicaUsage::default() });
         let status = json!({

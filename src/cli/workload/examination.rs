@@ -1,4 +1,4 @@
-//! The whole check of a stored workload, with what only its host and a control node know.
+//! The full check of an existing workload, including facts that only its host and a control node know.
 
 use postroad_api::types::Workload;
 use postroad_client::Client;

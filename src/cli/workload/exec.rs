@@ -1,4 +1,4 @@
-//! `postroad workload exec` and `run`: a command inside a replica or beside it, wherever that runs.
+//! `postroad workload exec|run`: runs a command inside or alongside a replica, on any node.
 
 mod stream;
 mod terminal;
@@ -23,21 +23,21 @@ use serde_json::json;
 
 use crate::cli::{Context, read};
 
-/// What `exec` and `run` both take.
+/// The arguments shared by `exec` and `run`.
 #[derive(Debug, Args)]
 pub(super) struct Wanted {
     /// The workload's name
     workload: Name,
-    /// The node on which the command runs [default: the first node with a healthy replica]
+    /// The node to run the command on [default: the first node with a healthy replica]
     #[arg(long, value_name = "NODE")]
     on: Option<String>,
-    /// The service of a Compose project in which it runs [default: the workload's --service]
+    /// The Compose service to run the command in [default: the workload's --service]
     #[arg(long, value_name = "SERVICE")]
     service: Option<String>,
-    /// Pass standard input on to the command
+    /// Forward standard input to the command
     #[arg(short, long)]
     interactive: bool,
-    /// Give the command a terminal
+    /// Allocate a pseudo-terminal
     #[arg(short, long)]
     tty: bool,
     /// The program and its arguments, after --
@@ -49,7 +49,7 @@ pub(super) struct Wanted {
 pub(super) struct Exec {
     #[command(flatten)]
     wanted: Wanted,
-    /// Without -i and -t, kill the command after this many seconds, with exit status 5
+    /// Without -i or -t, kill the command after this many seconds and exit with status 5
     #[arg(
         long,
         value_name = "SECONDS",
@@ -70,7 +70,7 @@ impl Exec {
         let node = self.wanted.node(&workload)?;
         let done = self.job(&client, &node, &workload)?;
         if !context.global.json {
-            // Whoever reads the output may have read enough, as `head` does.
+            // Ignore write errors. The reader may have closed the pipe, as `head` does.
             let _ = write(io::stdout(), &done.stdout);
             let _ = write(io::stderr(), &done.stderr);
         }
@@ -101,14 +101,14 @@ impl Exec {
     }
 }
 
-/// Release 0.2.0 runs commands only in containers. If its node has an engine, the refusal has no code of its own, so
-/// its sentence is read. No later release writes that sentence.
+/// Release 0.2.0 only runs commands in containers. If its node has an engine, the error has no specific code, so this
+/// matches the message. No later release produces that message.
 fn is_refusal_of_a_process_by_release_0_2(failure: &Failure) -> bool {
     failure.code == "NO_ENGINE" || failure.message.contains(": no container of ")
 }
 
 impl Wanted {
-    /// Runs the command with its streams.
+    /// Runs the command and streams its input and output.
     pub(super) fn stream(&self, context: &Context, is_one_off: bool) -> Result<Output, Failure> {
         let client = context.client()?;
         let start = CommandStart {
@@ -123,7 +123,7 @@ impl Wanted {
         stream::run(context, &start)
     }
 
-    /// The node of the replica that is meant. The audit is to name no command that could not have run.
+    /// Selects the replica's node. It validates first, so that the audit log has no commands that could not have run.
     fn node(&self, workload: &Workload) -> Result<String, Failure> {
         let name = &workload.name;
         let main = workload.spec.containers.as_ref().map(|containers| &containers.service);
@@ -140,7 +140,7 @@ impl Wanted {
     }
 }
 
-/// Refuses a service that the workload does not have.
+/// Fails if the workload has no such service.
 pub(super) fn check_service(workload: &Workload, service: &str) -> Result<(), Failure> {
     let without = |what: &str| {
         Failure::usage(format!("{} is {what}, and has no services", workload.name)).hint("Leave --service out")
@@ -157,7 +157,7 @@ pub(super) fn check_service(workload: &Workload, service: &str) -> Result<(), Fa
         .hint("Name one of them with --service. A service whose profile is off is no part of the workload"))
 }
 
-/// What `--json` says of a command that has ended.
+/// Builds the `--json` result of a finished command.
 fn answer(node: &str, ExecOutput { exit_code, stdout, stderr, is_cut }: &ExecOutput) -> Output {
     let cut = is_cut.then(|| "the command wrote more than is kept, so its output is incomplete".to_owned());
     let data = json!({ "node": node, "exit_code": exit_code, "stdout": stdout, "stderr": stderr, "is_cut": is_cut });
@@ -170,13 +170,13 @@ fn decoded(base64: &str) -> Result<String, Failure> {
     Ok(String::from_utf8_lossy(bytes.expose()).into_owned())
 }
 
-/// A pipe or a file gets the text as it is.
+/// Writes the text, sanitizing it only for a terminal.
 fn write(mut stream: impl Write + IsTerminal, text: &str) -> io::Result<()> {
     let text = if stream.is_terminal() { for_terminal(text) } else { text.to_owned() };
     stream.write_all(text.as_bytes()).and_then(|()| stream.flush())
 }
 
-/// The text with its lines and tabs, and without what would control a terminal.
+/// Strips terminal control sequences, but keeps newlines and tabs.
 fn for_terminal(text: &str) -> String {
     text.lines().flat_map(|line| [plain_line(line), "\n".into()]).collect()
 }

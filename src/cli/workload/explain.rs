@@ -1,4 +1,5 @@
-//! `postroad workload explain`: why a workload runs where it does, why not elsewhere, and what would happen next.
+//! `postroad workload explain`: explains why a workload runs on its nodes and not on others, and what would happen
+//! next.
 
 use postroad_api::{
     status::workload::{CandidateStatus, ReplicaStatus, WorkloadState, WorkloadStatus},
@@ -53,13 +54,13 @@ fn reasons(spec: &WorkloadSpec, status: &WorkloadStatus) -> Vec<Reason> {
     here.chain(others.map(|candidate| (candidate.node.clone(), false, why_not(status, candidate)))).collect()
 }
 
-/// Whether the workload's state is unknown, and the answering control node has no report of this node's replica.
+/// Returns whether the workload's state is unknown and the control node has no report from this node.
 fn is_unobserved(status: &WorkloadStatus, node: &str) -> bool {
     status.state == WorkloadState::Unknown
         && status.candidates.iter().any(|candidate| candidate.node == node && !candidate.is_reporting)
 }
 
-/// Whether the node has the workload's data, so that no other one may run the replica.
+/// Returns whether this node has the workload's data, in which case no other node may run the replica.
 fn has_data(status: &WorkloadStatus, node: &str) -> bool {
     match &status.data {
         Some(data) => data.owner == node,
@@ -67,7 +68,7 @@ fn has_data(status: &WorkloadStatus, node: &str) -> bool {
     }
 }
 
-/// Why a replica is on its node and not on one that comes before it.
+/// Explains why a replica is on its node rather than on a preferred one.
 fn why_here(spec: &WorkloadSpec, status: &WorkloadStatus, replica: &ReplicaStatus) -> String {
     let since = relative_time(replica.since, now());
     let runs = |node: &str| status.replicas.iter().any(|replica| replica.node == node);
@@ -131,7 +132,7 @@ mod tests {
 
     use super::*;
 
-    /// The text for a workload whose data is on fra-1, with ams-1 as its standby.
+    /// Returns the explanation for a workload whose data is on fra-1, with ams-1 as its standby.
     fn explain(state: &str, replicas: &Value, owner: &Value) -> String {
         let status = json!({
             "name": "db", "state": state, "wanted": 1, "failover": "fast", "copies": replicas, "voters": [],

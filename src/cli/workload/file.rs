@@ -1,4 +1,4 @@
-//! A workload as a file describes it.
+//! Parses a workload's TOML file.
 
 pub(in crate::cli) mod additions;
 pub(in crate::cli) mod declared;
@@ -21,7 +21,7 @@ use crate::cli::options::file::{
     schema::{Parts, name_key},
 };
 
-/// How to get a valid file.
+/// The command that prints a valid file.
 const EXAMPLE: &str = "postroad workload example";
 
 const SECTION: &str = "workload";
@@ -32,7 +32,7 @@ static PARTS: Parts<{ TABLE.len() + 1 }> = Parts::new(
     &arranged(&TABLE, FILE_ORDER),
 );
 
-/// What such a file may contain.
+/// The schema of a workload file.
 pub const SCHEMA: Schema = PARTS.schema(
     "# A workload. Every key is listed with its default, or with an example if it has none. Remove the # before a\n\
      # key to change it. Only name and one of run, image and compose are required. Apply the file as often as\n\
@@ -42,7 +42,7 @@ pub const SCHEMA: Schema = PARTS.schema(
 pub(in crate::cli) static FORM: LazyLock<Form<WorkloadSpec>> =
     LazyLock::new(|| Form { section: SECTION, schema: &SCHEMA, fields: arranged(&TABLE, FILE_ORDER).to_vec() });
 
-/// Reads a file: the workload's name, and what commands would say of it.
+/// Reads a file, and returns the workload's name and the equivalent flags.
 pub(super) fn read(path: &Path) -> Result<(Name, Flags), Failure> {
     let unreadable = |error| file::unreadable("the workload", path, &error, EXAMPLE);
     parse(path, &file::read_text(path).map_err(unreadable)?)
@@ -54,7 +54,7 @@ fn parse(path: &Path, text: &str) -> Result<(Name, Flags), Failure> {
     Ok((source.name.expect("a file without a name has an error"), flags))
 }
 
-/// Reads `text`, the content of the file at `path`.
+/// Parses `text`, the content of the file at `path`.
 pub(in crate::cli) fn source(path: &Path, text: &str) -> Result<Source, Vec<ConfigError>> {
     let mut source = FORM.parse(path, text);
     if !source.has("image") && !source.has("compose") {
@@ -224,7 +224,7 @@ mod tests {
         let name: Name = "api".parse().unwrap();
         for field in &TABLE {
             let (flag, example) = (field.flag, example(field));
-            // These need the hosts' help, and change no workload by themselves.
+            // These flags need the hosts, and do not change a workload on their own.
             let is_for_host = ["image", "compose", "host", "url"].contains(&flag);
             let (source, before) = [("run", "/srv/a"), ("image", "a:1"), ("compose", "a.yaml")]
                 .map(|(flag, value)| vec![Argument::new(flag, value), Argument::new("on", "any")])
@@ -263,13 +263,13 @@ mod tests {
         assert_eq!(undo::command(&name, &before, &after).unwrap(), "postroad workload set api --health=");
     }
 
-    /// Arguments that give an option another value than its default.
+    /// Returns arguments that set an option to a non-default value.
     fn example(field: &Entry) -> Vec<Argument> {
         let Key { kind, example, read, .. } = field.key.expect("a file can say all that flags say");
         let values = match kind {
             _ if field.kind == Kind::Switch => return vec![Argument { flag: field.flag, value: None }],
             KeyKind::Boolean => vec![if example == "true" { "on" } else { "off" }.to_owned()],
-            // Some examples are the default.
+            // Some examples equal the default.
             KeyKind::Number(_, max) => vec![max.to_string()],
             KeyKind::Section(section) => {
                 let (name, value) = example.trim_start_matches('#').split_once(" = ").unwrap();
@@ -280,12 +280,12 @@ mod tests {
         values.iter().map(|value| Argument::new(field.flag, value)).collect()
     }
 
-    /// The file that says what these arguments say.
+    /// Returns the file that is equivalent to these arguments.
     fn file(arguments: &[Argument]) -> String {
         write::text(SECTION, Some(&"api".parse().unwrap()), &write::entries(SECTION, &FORM.fields, arguments))
     }
 
-    /// Keys that are only shown, as if somebody had removed the # before them.
+    /// Uncomments a key in the example file.
     fn uncommented(line: &str) -> String {
         let key = line.strip_prefix('#').filter(|rest| rest.starts_with(|letter: char| letter.is_ascii_alphabetic()));
         format!("{}\n", key.unwrap_or(line))

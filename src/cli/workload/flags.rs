@@ -1,4 +1,4 @@
-//! The flags that each verb takes from the table of a workload's options.
+//! Selects each subcommand's flags from the workload option table.
 
 use clap::{Arg, ArgAction};
 use postroad_client::options::{
@@ -8,12 +8,12 @@ use postroad_client::options::{
 
 use crate::cli::options::{Parsed, Table, argument, removal};
 
-/// The headings of the help, each with its flags. The first three have what most people need.
+/// The help headings and their flags. The first three cover what most users need.
 #[rustfmt::skip]
 const HEADINGS: [(&str, &[&str]); 9] = [
-    ("What runs", &["compose", "image", "run", "build", "push"]),
-    ("How it is reached", &["url", "port", "service"]),
-    ("Where it runs", &["on", "replicas"]),
+    ("What to run", &["compose", "image", "run", "build", "push"]),
+    ("How to reach it", &["url", "port", "service"]),
+    ("Where to run it", &["on", "replicas"]),
     ("Variables, secrets and limits", &["env", "env-file", "secret-env", "secret-file", "memory", "cpu", "tasks"]),
     ("Health", &[
         "health", "health-tcp", "health-command", "health-interval", "health-timeout", "health-threshold",
@@ -25,13 +25,13 @@ const HEADINGS: [(&str, &[&str]); 9] = [
     ("Processes", &["user", "group", "workdir", "stop-signal", "reload-signal"]),
 ];
 
-/// The heading of all other options.
+/// The heading for all other options.
 const REST: &str = "Failover and updates";
 
-/// The heading of the flags that say how a command asks and waits.
+/// The heading for flags that control prompting and waiting.
 pub(super) const OF_COMMAND: &str = "This command";
 
-/// The options of `adopt` that `check` takes too.
+/// The `adopt` options that `check` also accepts.
 pub(super) const OF_ADOPTION: [&str; 3] = ["service", "port", "url"];
 
 fn under_headings(mut arguments: Vec<Arg>) -> Vec<Arg> {
@@ -46,7 +46,7 @@ fn under_headings(mut arguments: Vec<Arg>) -> Vec<Arg> {
     sorted
 }
 
-/// The flags that bring images from this machine. They are no options, since a workload does not keep them.
+/// The flags that upload images from this machine. They are not options, because the workload does not store them.
 #[derive(Debug)]
 pub(in crate::cli) struct Sending;
 
@@ -55,22 +55,22 @@ impl Table for Sending {
         let switch = |name: &'static str| Arg::new(name).long(name).action(ArgAction::SetTrue);
         vec![
             switch("build").help(
-                "Build the images on this machine and push them: those of the project, or --image from the Dockerfile \
-                 in this directory",
+                "Build the images on this machine and upload them. Builds the project's images, or --image from the \
+                 Dockerfile in the current directory",
             ),
-            switch("push").help("Send the images that this machine's Docker has; only missing layers travel"),
+            switch("push").help("Upload the images from this machine's Docker. Only missing layers are transferred"),
         ]
     }
 }
 
 impl Parsed<Sending> {
-    /// The flags of a file, and these.
+    /// Adds these flags to the flags from a file.
     pub(in crate::cli) fn add_to(&self, flags: Flags) -> Flags {
         ["build", "push"].into_iter().filter(|flag| self.has(flag)).fold(flags, |flags, flag| flags.with(flag, ""))
     }
 }
 
-/// Every option.
+/// All options.
 #[derive(Debug)]
 pub(super) struct Add;
 
@@ -80,7 +80,7 @@ impl Table for Add {
     }
 }
 
-/// Every option, of which the help hides those that `adopt` refuses.
+/// All options. The help hides those that `adopt` rejects.
 #[derive(Debug)]
 pub(super) struct Adopt;
 
@@ -92,7 +92,7 @@ impl Table for Adopt {
     }
 }
 
-/// The options of `add` that decide how a project differs from Compose. Some are also those of an adoption.
+/// The `add` options that affect how a project differs from Compose. Some also apply to an adoption.
 #[derive(Debug)]
 pub(super) struct Check;
 
@@ -113,7 +113,7 @@ impl Table for Check {
     }
 }
 
-/// Every option, and then the flags that take values away.
+/// All options, followed by their removal flags.
 #[derive(Debug)]
 pub(super) struct Set;
 
@@ -121,7 +121,7 @@ impl Table for Set {
     fn arguments() -> Vec<Arg> {
         let mut arguments = Add::arguments();
         let fields = arranged(&TABLE, REMOVAL_ORDER);
-        arguments.extend(fields.iter().filter_map(removal).map(|argument| argument.help_heading("Taking values away")));
+        arguments.extend(fields.iter().filter_map(removal).map(|argument| argument.help_heading("Removing values")));
         arguments
     }
 }
@@ -147,13 +147,13 @@ pub(super) mod tests {
 
     use super::*;
 
-    /// What these words of `workload set` say.
+    /// Parses arguments of `workload set`.
     pub(in crate::cli::workload) fn parse(words: impl Iterator<Item = String>) -> Option<Flags> {
         let parser = Parsed::<Set>::augment_args(clap::Command::new("set")).no_binary_name(true);
         Some(Parsed::<Set>::from_arg_matches(&parser.try_get_matches_from(words).ok()?).ok()?.flags())
     }
 
-    /// Does to the workload what these words would.
+    /// Applies arguments of `workload set` to a spec.
     fn apply(words: impl Iterator<Item = String>, name: &Name, spec: &mut WorkloadSpec) -> Option<()> {
         parse(words)?.change(name, spec).ok()
     }

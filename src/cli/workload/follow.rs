@@ -1,4 +1,4 @@
-//! Prints a rollout while it is followed, with a line whenever a node's replica changes.
+//! Follows a rollout, and prints a line whenever a node's replica changes.
 
 pub(super) mod interrupt;
 mod outcome;
@@ -27,20 +27,20 @@ use self::{interrupt::Interrupt, outcome::report};
 use super::{text, wait};
 use crate::cli::{Context, read};
 
-/// How a command follows the rollout that it begins.
+/// The flags that control how a command waits for its rollout.
 #[derive(Clone, Debug, Default, Args)]
 pub(in crate::cli) struct Following {
-    /// Return once the cluster has accepted the change, without waiting for its rollout
+    /// Return as soon as the cluster accepts the change, without waiting for the rollout
     #[arg(long)]
     pub(in crate::cli) detach: bool,
-    /// Stop following the rollout after this many seconds, with exit status 5; the rollout continues [default: follow
-    /// it to its end]
+    /// Stop waiting after this many seconds and exit with status 5. The rollout continues [default: wait until the
+    /// rollout finishes]
     #[arg(long, value_name = "SECONDS", conflicts_with = "detach", value_parser = clap::value_parser!(u32).range(1..))]
     pub(super) timeout: Option<u32>,
 }
 
-/// Follows the rollouts that the log entry `entry` began in these workloads, one after the other. The data is an array
-/// of their answers, and the exit status is the first that is not 0.
+/// Follows, one after another, the rollouts that log entry `entry` started in these workloads. The output data is an
+/// array of their results, and the exit status is the first non-zero one.
 pub(in crate::cli) fn follow_all(
     context: &Context,
     workloads: &[Name],
@@ -65,7 +65,7 @@ pub(in crate::cli) fn follow_all(
     Ok(Output { data: Value::Array(data), human: texts.join("\n"), ..all })
 }
 
-/// Follows rollouts for one command, whose `--timeout` holds for all of them together.
+/// Follows the rollouts of one command. `--timeout` applies to all of them together.
 pub(super) struct Follower<'a> {
     context: &'a Context,
     until: Until,
@@ -81,8 +81,8 @@ impl<'a> Follower<'a> {
         Self { context, until }
     }
 
-    /// Follows the subject's rollout, beginning with the workload as `first` describes it. Returns nothing if there is no
-    /// such rollout.
+    /// Follows the subject's rollout, starting from the workload state in `first`. Returns `None` if there is no such
+    /// rollout.
     pub(super) fn follow(&self, first: Output, subject: Subject) -> Result<Option<Output>, Failure> {
         let before = read::<Workload>(&first)?.status;
         let interrupt = Interrupt::catch(self.context.global.json);
@@ -109,8 +109,8 @@ impl<'a> Follower<'a> {
         Ok(Some(output.warn(kills).warn(unread).warn(silence.map(|failure| failure.message))))
     }
 
-    /// The history, if a rollback may have led containers to other data. The result does not depend on it, so a failure
-    /// to read it is no error.
+    /// Fetches the history if a rollback may have switched containers to different data. Errors are ignored, because
+    /// the result does not depend on it.
     fn history_after_rollback(&self, view: &View) -> Option<WorkloadHistory> {
         let is_rollback = view.rollout.as_ref().is_some_and(|rollout| rollout.rollback_began.is_some());
         if !is_rollback || view.workload.spec.containers.is_none() {
@@ -128,7 +128,7 @@ impl<'a> Follower<'a> {
     }
 }
 
-/// The line of a replica whose reported health may mislead: a node's report lags behind a stop or a failure.
+/// Describes a replica whose reported health may be misleading, because a node's report lags behind a stop or failure.
 fn in_transition(replica: &ReplicaStatus, rollout: Option<&RolloutStatus>) -> Option<String> {
     let Some(revision) = replica.revision else {
         return replica.obstacle.is_some().then(|| "the outgoing revision is stopping".to_owned());
@@ -142,7 +142,7 @@ fn in_transition(replica: &ReplicaStatus, rollout: Option<&RolloutStatus>) -> Op
     }
 }
 
-/// A line for each node. What a node lacks comes before the state of its replica, since the rollout waits for that.
+/// Returns one line per node. A node's pending preparation takes priority, because the rollout is waiting for it.
 fn describe_nodes(status: &WorkloadStatus) -> BTreeMap<String, String> {
     let mut lines = status.placements();
     for replica in &status.replicas {
@@ -154,7 +154,7 @@ fn describe_nodes(status: &WorkloadStatus) -> BTreeMap<String, String> {
     lines
 }
 
-/// Remembers what was printed, so that only changes are.
+/// Remembers what was printed, so that only changes are printed.
 struct Printer {
     output: ProgressOutput,
     /// The last line about the rollout.
@@ -179,7 +179,7 @@ impl Printer {
         }
     }
 
-    /// Prints what has changed. The command's result says how the rollout has ended.
+    /// Prints what has changed. The rollout's final state is left to the command's result.
     fn print_view(&mut self, View { workload, rollout, .. }: &View) {
         if let Some(rollout) = rollout.as_ref().filter(|rollout| rollout.state.is_under_way()) {
             let seconds = workload.spec.prove_after().as_secs();
@@ -205,7 +205,7 @@ impl Printer {
     }
 
     fn print_placements(&mut self, workload: &Workload) {
-        // Without a leader nobody knows of any replica.
+        // Without a leader, the state of the replicas is unknown.
         let Some(status) = workload.status.as_ref().filter(|status| status.state != WorkloadState::Unknown) else {
             return;
         };

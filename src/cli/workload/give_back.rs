@@ -1,4 +1,4 @@
-//! Returns an adopted original to its owner: for `workload disable`, and after an `adopt` that has failed (AV-65).
+//! Gives an adopted original back to its owner, for `workload disable` and after a failed `adopt` (AV-65).
 
 use postroad_api::{
     Failure, Output,
@@ -45,7 +45,7 @@ pub(super) fn give_back(
     Ok(Outcome::TimedOut.mark(Output { human, ..last }).warn(images))
 }
 
-/// Gives back the original of an adoption that has not succeeded in time, and returns the command's error.
+/// Gives back the original after an adoption timed out, and returns the command's error.
 pub(super) fn undo_adoption(context: &Context, workload: &Workload) -> Failure {
     let name = &workload.name;
     let why =
@@ -72,8 +72,7 @@ fn wait(context: &Context, workload: &Workload) -> Result<(bool, Output), Failur
     plan::wait::give_back(&context.client()?, workload, &mut print)
 }
 
-/// The images that the workload runs now and its original does not, as a sentence. An older program may damage data
-/// that a newer one has migrated.
+/// Warns about images that changed since the adoption. An older version may corrupt data that a newer one has migrated.
 fn other_images(history: &WorkloadHistory) -> Option<String> {
     const RISK: &str = "The original's images may not work with data that these have written";
     let images = |number: u32| {
@@ -88,7 +87,7 @@ fn other_images(history: &WorkloadHistory) -> Option<String> {
         None => Some(pinned(service, image)),
     };
     let changed: Vec<String> = now.iter().filter_map(line).collect();
-    // The history is bounded, and may have forgotten the first revision.
+    // The history is bounded, so it may no longer contain the first revision.
     let have = if adopted.is_some() { "have changed" } else { "may have changed" };
     let sentence = format!("these images {have} since the adoption: {}. {RISK}", changed.join(", "));
     (!changed.is_empty()).then(|| printable(&sentence).into_owned())

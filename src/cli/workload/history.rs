@@ -1,4 +1,4 @@
-//! `postroad workload history`: a workload's revisions, and what came of its rollouts.
+//! `postroad workload history`: shows a workload's revisions and the results of its rollouts.
 
 use postroad_admin::{
     api::types::{RolloutRecord, WorkloadHistory, WorkloadRevision},

@@ -1,4 +1,4 @@
-//! Completes a draft with what needs this machine or the hosts: a project's files, the images, and the nodes.
+//! Completes the parts of a draft that need this machine or the hosts: the project's files, the images and the nodes.
 
 use std::{collections::BTreeSet, path::Path};
 
@@ -34,13 +34,13 @@ use super::{
 };
 use crate::cli::{Context, confirm, passphrase};
 
-/// The code of an image that no host can get.
+/// The error code for an image that no host can pull.
 pub(super) const NOT_PINNED: &str = "IMAGE_NOT_PINNED";
 
-/// Gives a draft the definition, the pinned images and the nodes that the flags ask for. `before` is the workload
-/// as it is now, and `yes` answers the question about `start-first`. Returns what that changes in a project.
+/// Fills in a draft's definition, pinned images and nodes from the flags, and returns the changes to its project.
+/// `before` is the current workload, and `yes` confirms the `start-first` prompt.
 ///
-/// A preview is completed even if an image is missing, and fails only then.
+/// For a preview, a missing image is only reported after the rest of the draft is complete.
 pub(super) fn resolve(
     context: &Context,
     draft: &mut Draft,
@@ -59,7 +59,7 @@ pub(super) fn resolve(
     if flags.image().is_none() && !files.is_empty() {
         origin = before.map(|before| update::origin(&client, before)).transpose()?;
         let kept = origin.clone().unwrap_or_default();
-        // The client knows where it is connected to only after a request.
+        // The client only knows which host it is connected to after a request.
         jobs::engines(&client)?;
         let tool = Tool::new(context.load_config()?.config.workload.compose).afar(is_afar(&client));
         let mut description;
@@ -133,8 +133,8 @@ pub(super) fn resolve(
     Ok(update)
 }
 
-/// A workload that has ignored `start-first` so far was promised that no service runs twice, so it follows the key only
-/// after a consent. A script that gives none goes on as before, and gets the returned warning.
+/// Asks before honoring `start-first` in a workload that has ignored it so far, because that workload was guaranteed
+/// that no service runs twice. Without `--yes`, a script keeps the old behavior and gets the returned warning.
 fn ask_about_start_first(description: &mut Description, yes: bool) -> Result<Option<String>, Failure> {
     let Some((without, services)) = description.definition.as_ref().and_then(without_start_first) else {
         return Ok(None);

@@ -1,4 +1,4 @@
-//! `postroad workload logs`: what replicas have written, wherever they run.
+//! `postroad workload logs`: shows the output of a workload's replicas from all nodes.
 
 pub(super) mod lines;
 
@@ -26,30 +26,29 @@ use self::lines::{Filter, Line, merge, parse_since};
 use super::exec::check_service;
 use crate::cli::Context;
 
-/// How often new lines are asked for.
+/// The interval for polling new lines.
 const ASK_EVERY: Duration = Duration::from_millis(500);
 
-/// How many lines of each node are shown without `--lines` and `--since`.
+/// The number of lines shown per node without `--lines` or `--since`.
 const LINES: usize = 100;
 
 #[derive(Debug, Args)]
 pub(super) struct Logs {
     /// The workload's name
     workload: Name,
-    /// Show only the output written on this node; can be repeated [default: the nodes that run the workload, or ran it
-    /// last]
+    /// Only show logs from this node (can be repeated) [default: the nodes that run the workload or last ran it]
     #[arg(long, value_name = "NODE")]
     on: Vec<String>,
-    /// Show new lines as they are written
+    /// Follow the log output
     #[arg(short, long)]
     pub(super) follow: bool,
-    /// How many of the latest lines to show from each node [default: 100, or all with --since]
+    /// Number of recent lines to show per node [default: 100, or all with --since]
     #[arg(long, value_name = "COUNT")]
     lines: Option<usize>,
-    /// Show only the output of this service of a Compose project
+    /// Only show logs from this Compose service
     #[arg(long, value_name = "SERVICE")]
     service: Option<String>,
-    /// Show only what was written since then: 30min, 2h, 2026-03-01 (UTC) or 2026-03-01T10:00:00+01:00
+    /// Only show logs since this time, such as 30min, 2h, 2026-03-01 (UTC) or 2026-03-01T10:00:00+01:00
     #[arg(long, value_name = "TIME", value_parser = |text: &str| parse_since(text, now()))]
     since: Option<WallTime>,
 }
@@ -58,7 +57,7 @@ impl Logs {
     pub(super) fn run(&self, context: &Context) -> Result<Output, Failure> {
         let nodes = match self.nodes(context) {
             Ok(nodes) => nodes,
-            // A node that does not run has left its files.
+            // The local node is not running, but its log files can still be read.
             Err(failure) if failure.kind == Kind::Unreachable && self.on.is_empty() && !context.is_remote()? => {
                 return self.on_this_host(context);
             }
@@ -77,7 +76,7 @@ impl Logs {
                 Err(failure) => warnings.push(failure.message),
             }
         }
-        // A service that an update has removed may have left lines, so only a name without any can be mistyped.
+        // A service that an update removed may still have logs, so only validate the name if nothing matched.
         if let Some(service) = self.service.as_ref()
             && parts.iter().all(|part| part.lines.is_empty())
             && let Ok((workload, _)) = present::workload(&context.client()?, &self.workload)
@@ -93,7 +92,7 @@ impl Logs {
         for warning in warnings {
             let _ = writeln!(io::stderr(), "warning: {warning}");
         }
-        // Whoever reads us has read enough, as `head` does.
+        // Ignore the error, which means that the reader closed the pipe, as `head` does.
         let _ = self.follow(context, parts, lines, &mut io::stdout().lock());
         Ok(Output::default())
     }
@@ -106,18 +105,18 @@ impl Logs {
         }
     }
 
-    /// The nodes that were named, or that run the workload, or that ran it last.
+    /// Returns the nodes from `--on`, or else the nodes that run or last ran the workload.
     fn nodes(&self, context: &Context) -> Result<Vec<String>, Failure> {
         if !self.on.is_empty() {
             return Ok(self.on.clone());
         }
         let (workload, _) = present::workload(&context.client()?, &self.workload)?;
         let found = workload.status.as_ref().map(wrote_last).unwrap_or_default();
-        // Without any, this host says that there is nothing.
+        // If there are none, ask the local node, which reports that there are no logs.
         Ok(if found.is_empty() { vec![String::new()] } else { found })
     }
 
-    /// What a node's replicas have written `after` or `before` a place, and a warning if the answer is an old one.
+    /// Fetches a node's log lines `after` or `before` a position. Returns a warning if the response is stale.
     fn ask(
         &self,
         context: &Context,
@@ -127,7 +126,7 @@ impl Logs {
     ) -> Result<(WorkloadOutput, Vec<String>), Failure> {
         let request = endpoint::WORKLOAD_OUTPUT.request(&self.workload).query("node", node).query(side, place);
         let (mut part, output) = context.call(request).map_err(|failure| self.explain_silence(node, failure))?;
-        // No node speaks under another one's name.
+        // Do not let a node attribute its lines to another node.
         if !node.is_empty() {
             node.clone_into(&mut part.node);
         }
@@ -138,7 +137,7 @@ impl Logs {
         Ok((part, warnings))
     }
 
-    /// The node's own words are about a page of the console, and its copies.
+    /// Rewords the error for an unreachable node. The original refers to a console page and its cached copies.
     fn explain_silence(&self, node: &str, failure: Failure) -> Failure {
         if failure.code != code::NODE_SILENT.as_str() {
             return failure;
@@ -148,7 +147,7 @@ impl Logs {
             .hint("The log can be read again once that host is back. See what is known of it: postroad status")
     }
 
-    /// Prints these lines, and what is added. A node that does not answer is asked again.
+    /// Prints the `waiting` lines and then follows new ones. Unreachable nodes are retried.
     fn follow(
         &self,
         context: &Context,
@@ -170,8 +169,8 @@ impl Logs {
                 }
             }
             merge(&mut waiting, &parts, !is_one);
-            // The nodes are asked one after the other, so another node may still have older lines. A line is held back
-            // until all nodes have been asked again.
+            // The nodes are polled in turn, so another node may still have older lines. Hold each line back until all
+            // nodes have been polled again.
             let later = waiting.split_off(waiting.partition_point(|line| is_one || Some(line.at) <= known));
             out.write_all(text(&waiting).as_bytes())?;
             out.flush()?;
@@ -211,7 +210,7 @@ impl Logs {
     }
 }
 
-/// The nodes whose replicas run or ran last, and the one on which a replica has failed last.
+/// Returns the nodes whose replicas are running or ran last, and the node of the most recent failure.
 fn wrote_last(status: &WorkloadStatus) -> Vec<String> {
     let mut nodes: Vec<String> = status.replicas.iter().map(|replica| replica.node.clone()).collect();
     nodes.extend(status.ran_last.iter().cloned());

@@ -1,5 +1,5 @@
-//! `postroad workload mcp`: the workload commands as tools of the Model Context Protocol (AV-38). Each call runs a
-//! command of this program, so the tools can never do more than the commands.
+//! `postroad workload mcp`: exposes the workload commands as Model Context Protocol tools (AV-38). Each call runs a CLI
+//! command, so the tools can never do more than the CLI.
 
 mod docker;
 mod stdio;
@@ -28,26 +28,26 @@ use super::{Command, Verb, logs::Logs, restore::Restore};
 use crate::cli::{Context, Global};
 
 impl Command {
-    /// Whether standard output belongs to the protocol, so that no result may be printed there.
+    /// Returns whether stdout is reserved for the protocol, in which case no result may be printed there.
     pub(in crate::cli) const fn is_mcp(&self) -> bool {
         matches!(self.verb, Verb::Mcp)
     }
 }
 
-/// Answers until the client closes one of the two streams.
+/// Serves requests until the client closes stdin or stdout.
 pub(super) fn serve(context: &Context) -> Result<Output, Failure> {
-    // A session stays with its cluster, even if the user makes another context the current one.
+    // Pin the session to its cluster, even if the user switches the current context.
     let cluster = context.saved()?.map(|saved| saved.name.to_string()).or_else(|| context.wish.context.clone());
     let server = Server { global: context.global.clone(), cluster, turn: Mutex::new(()) };
     context.block_on(async {
         let (transport, reader) = StdioTransport::start();
-        // No handshake is required first: the newest revision has none, and scripts leave it out.
+        // Do not require a handshake. The newest protocol revision has none, and scripts omit it.
         let _ = serve_directly(server, transport, None).waiting().await;
         reader.failure().map_or_else(|| Ok(Output::default()), Err)
     })
 }
 
-/// It lacks the flags that choose another node or configuration.
+/// Returns a parser without the global flags, so that a client cannot select another node or configuration.
 fn parser() -> clap::Command {
     Command::augment_args(clap::Command::new("workload")).no_binary_name(true)
 }
@@ -56,7 +56,7 @@ fn failed(failure: &Failure) -> (String, bool) {
     (failure.envelope().to_string(), true)
 }
 
-/// The help that the words ask for, or why they are no command that a tool may run.
+/// Returns the requested help, or an error if the arguments are not a command that a tool may run.
 fn answer_without_running(words: &[String]) -> Option<(String, bool)> {
     match parser().try_get_matches_from(words).and_then(|parsed| Command::from_arg_matches(&parsed)) {
         Err(error) => Some((error.to_string(), error.use_stderr())),
@@ -76,12 +76,12 @@ struct Server {
     global: Global,
     /// The value of `--context` for each command.
     cluster: Option<String>,
-    /// Commands that may change something run in the order in which they came.
+    /// Serializes commands that may change something, in order of arrival.
     turn: Mutex<()>,
 }
 
 impl Server {
-    /// A wrong value is a result and no error of the protocol, so that a model can correct it.
+    /// An invalid value is returned as a tool result rather than a protocol error, so that a model can correct it.
     async fn answer(&self, call: Result<Call, Failure>) -> CallToolResult {
         let (text, is_error) = match call {
             Err(failure) => failed(&failure),
@@ -100,12 +100,12 @@ impl Server {
         self.run(words).await
     }
 
-    /// What a command answers, and whether it has failed. As a process it can be cancelled, and cannot touch the
-    /// protocol's streams.
+    /// Runs a command, and returns its output and whether it failed. A child process can be cancelled, and cannot
+    /// interfere with the protocol's streams.
     async fn run(&self, words: &[String]) -> (String, bool) {
         let mut command = tokio::process::Command::new(OWN_PROGRAM);
         let Global { config, data, node, .. } = &self.global;
-        // With a context, a configuration can only come from the variable, which the command inherits.
+        // With a context, the configuration can only come from the environment, which the child inherits.
         let config = &config.clone().filter(|_| self.cluster.as_ref().is_none_or(|cluster| cluster == "localhost"));
         for (flag, path) in [("--config=", config), ("--data=", data), ("--node=", node)] {
             command.args(path.as_ref().map(|path| OsString::from_iter([flag.as_ref(), path.as_os_str()])));
@@ -138,7 +138,7 @@ impl ServerHandler for Server {
         context: RequestContext<RoleServer>,
     ) -> impl Future<Output = Result<InitializeResult, ErrorData>> {
         ready(self.negotiate_initialize(&request).inspect(|result| {
-            // Later answers have the shape of the revision that was agreed, which may be older than the one asked for.
+            // Later responses must use the negotiated revision, which may be older than the requested one.
             request.protocol_version = result.protocol_version.clone();
             context.peer.set_peer_info(request);
         }))
@@ -159,8 +159,8 @@ impl ServerHandler for Server {
     ) -> Result<CallToolResponse, ErrorData> {
         let call = tools::call(&request.name, request.arguments.unwrap_or_default())
             .ok_or_else(|| ErrorData::invalid_params("there is no such tool", None))?;
-        // Since protocol revision 2025-11-25, arguments that do not fit the tool's schema give a failed result too.
-        // Older revisions expect an error of the protocol.
+        // Since protocol revision 2025-11-25, schema violations are also returned as a failed tool result. Older
+        // revisions expect a protocol error.
         let is_older =
             context.protocol_version().is_none_or(|version| version.as_str() < ProtocolVersion::V_2025_11_25.as_str());
         let call = match call {
@@ -172,7 +172,7 @@ impl ServerHandler for Server {
         };
         tokio::select! {
             biased;
-            // Nobody gets this answer.
+            // This response is never delivered.
             () = context.ct.cancelled() => Err(ErrorData::invalid_request("the call was cancelled", None)),
             result = self.answer(call) => Ok(result.into()),
         }

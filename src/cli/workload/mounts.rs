@@ -1,5 +1,5 @@
-//! The part of mounts that needs this host's files and the workload's node: what goes into the definition, what the
-//! images declare, and the sources that are made before the workload names them.
+//! The mount handling that needs local files or the workload's node: storing files in the definition, reading the
+//! volumes that images declare, and creating mount sources before the workload refers to them.
 
 mod afar;
 mod labels;
@@ -53,10 +53,10 @@ use serde::de::DeserializeOwned;
 use super::place::{Choice, inherited_owner, is_afar};
 use crate::cli::{Context, confirm};
 
-/// The bytes of an archive in one request. In Base64 they stay below what the API takes.
+/// The chunk size for uploading an archive. Encoded as Base64, a chunk stays below the API's request limit.
 const PART_BYTES: usize = 84 << 10;
 
-/// The warnings about other hosts and lost leases, which do not apply to a workload that stays on one node.
+/// Warnings about other hosts and lost leases, which do not apply to a workload that stays on one node.
 pub(super) const OF_OTHER_HOSTS: [&str; 2] = ["AVAILABILITY_HOST_PORTS_NOT_REPLICATED", "AVAILABILITY_STOP_TIMEOUT"];
 
 fn ask<T: DeserializeOwned>(client: &Client, node: &str, task: StorageTask) -> Result<T, Failure> {
@@ -67,8 +67,8 @@ fn containers(workload: Option<&Workload>) -> Option<&ContainerSpec> {
     workload?.spec.containers.as_ref()
 }
 
-/// Puts the files of `config` mounts into a description's definition. `host` is the node of an original, and otherwise
-/// the files are on this host.
+/// Stores the files of `config` mounts in the definition. For an adoption, `host` is the node to read them from.
+/// Otherwise they are read locally.
 pub(super) fn store_configs(
     context: &Context,
     description: &mut Description,
@@ -84,7 +84,7 @@ pub(super) fn store_configs(
         let Some(is_required) = mounts::is_config(wanted, &all, before, &spec.mount_kinds) else { continue };
         let mount = &wanted.mount;
         let path = Path::new(&wanted.mount.source);
-        // An empty directory is there for somebody to put something into.
+        // An empty directory is meant to be filled later, so it is not configuration.
         if !is_required && path.read_dir().is_ok_and(|mut entries| entries.next().is_none()) {
             continue;
         }
@@ -113,8 +113,9 @@ pub(super) fn store_configs(
     Ok(())
 }
 
-/// Gives a draft its mounts, once it has its definition and its images. With a `choice` it gets the node
-/// that they need. Nothing is made yet. Without `yes`, a person is asked whether to overwrite files on the node.
+/// Resolves a draft's mounts, after its definition and images are set. With a `choice`, it also picks the node that the
+/// mounts need. Nothing is created yet. Without `yes`, an interactive user is asked whether to overwrite files on the
+/// node.
 pub(super) fn settle(
     context: &Context,
     draft: &mut Draft,
@@ -133,7 +134,7 @@ pub(super) fn settle(
     let mut definition = described_as.cloned();
     spec.host_uses = described_as.map_or_else(|| earlier.host_uses.clone(), host_uses);
 
-    // Only a preview can be without images.
+    // Only a preview can have no images.
     let has_new_images = !spec.images.is_empty() && (described.is_some() || spec.images != earlier.images);
     let (image_volumes, mut too_old) = if has_new_images {
         volumes_of_images(&client, &spec, described.is_none().then_some(&earlier), &mut mounted)?
@@ -150,7 +151,7 @@ pub(super) fn settle(
     }
     let node = home(draft, before, has_data);
     let original = before.and_then(|before| before.status.as_ref()?.original.as_ref());
-    // In an original's place the ports are published anyway, but with its data it may come to run elsewhere.
+    // On the original's node the ports are published anyway, but a workload with data may later move elsewhere.
     let is_adopted = draft.original.is_some() || original.is_some_and(|original| Some(&original.node) == node.as_ref());
     if node.is_none() || is_adopted && !has_data || too_old.is_some() {
         spec.host_uses.remove(&HostUse::Ports);
@@ -191,7 +192,7 @@ pub(super) fn settle(
     let node = inherited.or(node);
     settled.node.clone_from(&node);
     settled.port_warning = port_warning;
-    // An original has its ports itself, and a stopped workload needs none yet.
+    // An original already holds its ports, and a stopped workload does not need them yet.
     let is_stopped = before.and_then(|before| before.status.as_ref()).is_some_and(|status| !status.is_wanted());
     if !is_adopted && !is_stopped {
         settled.ports = wanted_ports;
@@ -225,7 +226,7 @@ pub(super) fn settle(
     if let Some(definition) = definition.filter(|definition| Some(definition) != described_as) {
         draft.redefine(&client, &definition, containers(before))?;
     }
-    // An adoption has listed them before its question.
+    // An adoption has already listed the mounts before its prompt.
     if draft.original.is_none() && !draft.is_preview {
         let progress = ProgressOutput::new(context.style, context.global.json);
         for mount in spec.mounts.iter().filter(|mount| !earlier.mounts.contains(mount)) {
@@ -238,7 +239,7 @@ pub(super) fn settle(
     Ok(())
 }
 
-/// The node that has the sources of a draft's mounts: its only one, or the owner of its data. An adoption lists the
+/// Returns the node that holds a draft's mount sources: its only node, or the owner of its data. An adoption lists the
 /// original's node first.
 fn home(draft: &Draft, before: Option<&Workload>, has_data: bool) -> Option<String> {
     let on = &draft.spec.on;
@@ -249,8 +250,8 @@ fn home(draft: &Draft, before: Option<&Workload>, has_data: bool) -> Option<Stri
 /// The paths that the image of each service declares as volumes.
 type ImageVolumes = BTreeMap<String, Vec<String>>;
 
-/// The volumes that the images of `spec` declare, or else the failure of a cluster that is too old to tell. `kept` are
-/// the present containers, if their definition stays.
+/// Returns the volumes that the images of `spec` declare, or the error from a cluster that is too old to report them.
+/// `kept` is the current container spec if its definition is unchanged.
 fn volumes_of_images(
     client: &Client,
     spec: &ContainerSpec,
@@ -266,7 +267,7 @@ fn volumes_of_images(
     };
     let found = match of(&spec.images) {
         Ok(found) => found,
-        // Containers without mounts run on such a cluster as they always did.
+        // Containers without mounts still work on such a cluster.
         Err(failure) if jobs::is_too_old(&failure) => return Ok((BTreeMap::new(), Some(failure))),
         Err(failure) => return Err(failure),
     };
@@ -281,7 +282,8 @@ fn volumes_of_images(
     Ok((found, None))
 }
 
-/// Refuses containers that cannot run where the draft says. The cluster would, but only after their sources were made.
+/// Rejects containers that cannot run on the draft's nodes. The cluster would too, but only after the mount sources had
+/// been created.
 pub(super) fn check_anchor(draft: &Draft, containers: &ContainerSpec) -> Result<(), Failure> {
     let Some(anchor) = containers.anchor() else { return Ok(()) };
     let spec = &draft.spec;
@@ -289,15 +291,15 @@ pub(super) fn check_anchor(draft: &Draft, containers: &ContainerSpec) -> Result<
     Ok(anchor.check(&draft.name, spec.on.len(), spec.policy.replicas, has_slots)?)
 }
 
-/// Asks if a mount gets another source, and has the node make the sources that are new. Of those that are there, it
-/// touches only the ones that get changed files. For a preview it only looks for obstacles.
+/// Asks for confirmation if a mount's source changes, then has the node create the new sources. Existing sources are
+/// only touched to deploy changed files. For a preview, this only checks for obstacles.
 pub(super) fn provide(context: &Context, draft: &mut Draft, yes: bool) -> Result<(), Failure> {
     let settled = std::mem::take(&mut draft.mounts);
     if !settled.changed.is_empty() {
         let what = format!("{}. The old data stays on the node, and is not copied", settled.changed.join("; "));
         confirm(yes, &printable(&what))?;
     }
-    // Without such a node the sources are all of the kind `host`, and each node's preparation looks for them.
+    // Without a node, all sources are `host` mounts, which each node checks during its preparation.
     let Some(node) = &settled.node else { return Ok(()) };
     let Some(spec) = &draft.spec.containers else { return Ok(()) };
     let client = context.client()?;
@@ -321,7 +323,7 @@ pub(super) fn provide(context: &Context, draft: &mut Draft, yes: bool) -> Result
     if !draft.is_preview {
         ports::require_free(&client, &draft.name, &settled)?;
     }
-    // What has to exist is looked for before anything is made.
+    // Check the sources that must already exist before creating any.
     let is_required = |new: &&NewSource| new.wanted.creation.is_none() && !is_kept_by_node(new);
     let (required, mut others): (Vec<&NewSource>, Vec<&NewSource>) = settled.new.iter().partition(is_required);
     if draft.is_preview {
@@ -337,7 +339,7 @@ pub(super) fn provide(context: &Context, draft: &mut Draft, yes: bool) -> Result
     Ok(())
 }
 
-/// Whether the source is in the node's own directory for the workload.
+/// Returns whether the source is in the directory that the node manages for the workload.
 fn is_kept_by_node(NewSource { wanted, .. }: &NewSource) -> bool {
     wanted.mount.is_relative() && wanted.state == SourceState::Open && wanted.mount.kind == MountKind::Data
 }
@@ -347,14 +349,14 @@ struct Provider<'a> {
     node: &'a str,
     workload: &'a Name,
     images: Vec<PinnedImage>,
-    /// The paths that this command has made.
+    /// The paths that this command has created.
     made: Vec<String>,
     progress: ProgressOutput,
 }
 
 impl Provider<'_> {
-    /// Refuses data that another container has in the same place, since that is most likely the same program. Returns
-    /// a warning if the project has run under Compose with other data there.
+    /// Rejects data that another container mounts at the same path, because that is most likely the same program.
+    /// Returns a warning if the project used different data at that path under Compose.
     fn check_writers(&self, mount: &Mount) -> Result<Option<String>, Failure> {
         let node = self.node;
         if mount.kind != MountKind::Data || mount.is_read_only {
@@ -385,7 +387,7 @@ impl Provider<'_> {
         }))
     }
 
-    /// Returns what the operator should know.
+    /// Creates or checks one source. Returns a warning for the operator, if any.
     fn provide(&mut self, new: &NewSource) -> Result<Option<String>, Failure> {
         let mount = &new.wanted.mount;
         let creation = &new.wanted.creation;
@@ -438,7 +440,7 @@ impl Provider<'_> {
                 )));
             }
         }
-        // Compose names a volume after the project, which may have run there under another name than the workload.
+        // Compose names volumes after the project, whose name may have differed from the workload's.
         let is_renamed = mount.origin == MountOrigin::Volume && !new.local.is_empty() && new.local != mount.source;
         if is_renamed && self.ask(StorageTask::Volume { name: new.local.clone(), creation: None })? {
             return Ok(Some(format!(
@@ -467,7 +469,7 @@ impl Provider<'_> {
     }
 }
 
-/// Sends what is written to it to the node.
+/// A writer that uploads its data to the node.
 struct Parts<'a> {
     provider: &'a Provider<'a>,
     offset: u64,

@@ -1,4 +1,4 @@
-//! The verbs that act on a workload's replicas and leave its definition alone, and `remove`.
+//! The subcommands that act on a workload's replicas without changing its definition, and `remove`.
 
 use postroad_api::{
     Failure, Output, endpoint,
@@ -74,7 +74,7 @@ pub(super) fn remove(context: &Context, name: &Name, yes: bool, force: bool) -> 
     let warnings = if force { stop_first(context, name)? } else { Vec::new() };
     let request = endpoint::WORKLOAD_REMOVE.request(name).query("vouched", if force { "1" } else { "0" });
     let (mut workload, mut output) = context.call(request)?;
-    // A new workload begins with the files of its first node, which must not be an older copy.
+    // List the owner first. A new workload starts from the files on its first node, which must not be an older copy.
     let owner =
         plan::data::status(&workload).and_then(|data| workload.spec.on.iter().position(|node| *node == data.owner));
     if let Some(place) = owner {
@@ -90,7 +90,7 @@ pub(super) fn remove(context: &Context, name: &Name, yes: bool, force: bool) -> 
                 "\nIts original {name} stays stopped on {node}, without a restart policy; docker update --restart sets one"
             )
         }
-        // No flag brings a definition back.
+        // Flags cannot recreate a stored definition.
         None if is_defined => String::new(),
         None => format!("\nTo add it again: {}", command_line(name, &workload.spec)),
     };
@@ -98,11 +98,11 @@ pub(super) fn remove(context: &Context, name: &Name, yes: bool, force: bool) -> 
     Ok(output.warn(warnings))
 }
 
-/// Stops the reachable replicas cleanly, and returns any warnings. This comes before the removal, after which no relay
-/// renews a lease and a kill would not be reported.
+/// Stops the reachable replicas gracefully, and returns any warnings. This must precede the removal, after which no
+/// relay renews the lease and a kill would go unreported.
 fn stop_first(context: &Context, name: &Name) -> Result<Vec<String>, Failure> {
     let (before, _) = present::workload(&context.client()?, name)?;
-    // A give-back stops the replicas itself, and refuses every order.
+    // A give-back stops the replicas itself and rejects all orders.
     let is_ending =
         |status: &WorkloadStatus| status.original.as_ref().is_some_and(|original| original.state.is_ending());
     if before.status.as_ref().is_none_or(|status| status.replicas.is_empty() || is_ending(status)) {

@@ -1,4 +1,4 @@
-//! Finds out whether a rollback leads a workload to other data than it has used, and says so.
+//! Detects and describes a rollback that switches a workload to different data.
 
 use std::collections::BTreeSet;
 
@@ -12,16 +12,16 @@ use postroad_cluster::{
 pub(super) struct DataChange {
     from: u32,
     to: u32,
-    /// The data that only the target of the rollback uses.
+    /// The data that only the rollback target uses.
     returned: BTreeSet<String>,
     /// The data that the rollback leaves behind.
     left: BTreeSet<String>,
-    /// Whether the target mounts something else in the place of any data.
+    /// Whether the target mounts something else in place of any data.
     is_replaced: bool,
 }
 
 impl DataChange {
-    /// Returns `None` if the history lacks one of the revisions.
+    /// Returns `None` if either revision is missing from the history.
     pub(super) fn between(history: &WorkloadHistory, from: u32, to: u32) -> Option<Self> {
         Some(Self::new(from, mounts_of(history, from)?, to, mounts_of(history, to)?))
     }
@@ -33,7 +33,7 @@ impl DataChange {
         Self { from, to, returned: storages(&returned), left: storages(&left), is_replaced }
     }
 
-    /// Whether a service goes on with other data. A rollback that only drops a new mount needs no confirmation.
+    /// Returns whether a service switches to different data. Dropping a new mount alone needs no confirmation.
     pub(super) fn needs_confirmation(&self) -> bool {
         self.is_replaced || !self.returned.is_empty()
     }
@@ -61,7 +61,7 @@ fn mounts_of(history: &WorkloadHistory, number: u32) -> Option<&[Mount]> {
     Some(revision.spec.containers.as_ref().map_or(&[][..], |containers| &containers.mounts))
 }
 
-/// The `data` mounts that the other revision lacks, or has replaced by something else.
+/// Returns the `data` mounts that the other revision does not have, or has replaced.
 fn data_apart<'a>(mounts: &'a [Mount], others: &[Mount]) -> Vec<&'a Mount> {
     let mut apart = Vec::new();
     for mount in mounts.iter().filter(|mount| mount.kind == MountKind::Data) {

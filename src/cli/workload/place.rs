@@ -1,4 +1,4 @@
-//! Where a workload runs whose flags name no node: anywhere, unless it needs one node.
+//! Places a workload whose flags list no nodes. It can run anywhere, unless it has to stay on a single node.
 
 use postroad_api::{
     Failure,
@@ -34,23 +34,23 @@ use postroad_host::output::progress::ProgressOutput;
 
 use crate::cli::Context;
 
-/// Whether this machine is none of the hosts, as far as the command can tell. The client must have sent a request.
+/// Returns whether this machine appears not to be one of the hosts. The client must already have sent a request.
 pub(super) fn is_afar(client: &Client) -> bool {
     client.target().is_some_and(|target| !target.is_this_host())
 }
 
-/// The words by which a warning about `SELinux` is known, which hosts of release 0.3.0 give at an adoption.
+/// The text that identifies the `SELinux` warning that 0.3.0 hosts return during an adoption.
 pub(super) const SELINUX: &str = "for SELinux";
 
-/// Whether one of these nodes has `SELinux`, or does not say. An empty `on` means every node.
+/// Returns whether any of these nodes has `SELinux` or cannot be asked. An empty `on` means all nodes.
 pub(super) fn may_have_selinux(client: &Client, on: &[String]) -> bool {
     let Ok(mut hosts) = jobs::engines(client).and_then(|page| Hosts::choose(&page, None, on)) else { return true };
     let Ok(answers) = hosts.ask::<bool>(client, &Task::Storage(StorageTask::HasSelinux)) else { return true };
     !hosts.warnings.is_empty() || answers.iter().any(|(_, has_selinux)| *has_selinux)
 }
 
-/// The node that will own the data of a new workload, if that goes on with the data of a removed one of its name. The
-/// cluster chooses that node whatever the order of `--on` is, so the sources of the mounts are needed there.
+/// Returns the node that will own a new workload's data, if it inherits the data of a removed workload with the same
+/// name. The cluster picks that node regardless of the order of `--on`, so the mount sources are needed there.
 pub(super) fn inherited_owner(client: &Client, draft: &Draft, mounts: &[Mount]) -> Result<Option<String>, Failure> {
     let roots: Vec<DataRoot> = mounts.iter().filter_map(data::root).collect();
     if roots.is_empty() || draft.spec.on.len() < 2 || draft.original.is_some() {
@@ -60,17 +60,17 @@ pub(super) fn inherited_owner(client: &Client, draft: &Draft, mounts: &[Mount]) 
     Ok(last.filter(|last| passes_on(last, &draft.spec.on, &roots)).map(|last| last.node))
 }
 
-/// Whether a workload with these nodes and roots begins on the last owner.
+/// Returns whether a workload with these nodes and data roots starts on the last owner.
 fn passes_on(last: &LastOwner, on: &[String], roots: &[DataRoot]) -> bool {
     let is_shared = |old: &DataRoot| roots.iter().any(|new| old.contains(new) || new.contains(old));
     on.contains(&last.node) && last.roots.iter().any(is_shared)
 }
 
-/// The hosts among which a new workload is placed.
+/// The candidate hosts for a new workload.
 pub(super) struct Choice(HostPage);
 
 impl Choice {
-    /// Reads the hosts to choose from, or returns `None` if there is no choice to make. If a file names no nodes, an
+    /// Fetches the candidate hosts, or returns `None` if there is no choice to make. If a file lists no nodes, an
     /// existing workload keeps the nodes that it needs.
     pub(super) fn prepare(
         client: &Client,
@@ -93,8 +93,8 @@ impl Choice {
         hosts::by_room(&self.0).first().map(|host| host.id)
     }
 
-    /// Gives the draft one node if its containers need that, and says which and why. `sources` are those that their
-    /// mounts need.
+    /// Pins the draft to one node if its containers require that, and prints the node and the reason. `sources` are the
+    /// sources that their mounts need.
     pub(super) fn make(
         &self,
         context: &Context,
@@ -121,7 +121,7 @@ impl Choice {
         place(context, draft, &need, &candidates, &holders)
     }
 
-    /// The same for a process that has directories with data.
+    /// Like [`Self::make`], for a process that has data directories.
     pub(super) fn make_for_process(&self, context: &Context, draft: &mut Draft) -> Result<(), Failure> {
         if draft.spec.data.directories.is_empty() {
             return Ok(());
@@ -152,7 +152,7 @@ fn place(context: &Context, draft: &mut Draft, need: &str, hosts: &[&Host], hold
     Ok(())
 }
 
-/// Whether a node has data of an earlier workload of this name, or of the project under Compose.
+/// Returns whether a node has data from an earlier workload with this name, or from the project under Compose.
 fn has_data(client: &Client, node: &str, workload: &Name, sources: &[NewSource]) -> Result<bool, Failure> {
     let has = |task: StorageTask| jobs::run::<bool>(client, node, Task::Storage(task));
     for NewSource { wanted, local } in sources.iter().filter(|new| new.wanted.mount.kind == MountKind::Data) {
@@ -166,7 +166,7 @@ fn has_data(client: &Client, node: &str, workload: &Name, sources: &[NewSource])
             let task = StorageTask::Directory { workload: workload.clone() };
             has(StorageTask::Find { workload, path: jobs::run(client, node, Task::Storage(task))? })?
         } else if mount.origin == MountOrigin::Bind {
-            // Without an image the node looks only by itself, and fails if it does not see the path.
+            // Without an image, the node can only check the path directly, and fails if the path is not visible to it.
             has(StorageTask::Path { path: mount.source.clone(), is_made: false, workload, images: Vec::new() })
                 .or_else(|failure| if failure.code == "STORAGE_FAILED" { Ok(false) } else { Err(failure) })?
         } else {

@@ -1,5 +1,5 @@
-//! `postroad workload check --compose`: goes through the plan of `add` without carrying it out, and says how the
-//! project would differ from one under Compose.
+//! `postroad workload check --compose`: plans an `add` without running it, and shows how the project would behave
+//! differently than under Compose.
 
 mod differences;
 
@@ -40,20 +40,20 @@ use super::{
 };
 use crate::cli::Context;
 
-/// The screen into which the result fits without `--verbose`.
+/// The screen size that the result must fit without `--verbose`.
 const ROWS: usize = 24;
 const COLUMNS: usize = 80;
 
-/// How many differences get their hint on that screen.
+/// The number of differences that are shown with their hint on that screen.
 const HINTS_SHOWN: usize = 2;
 
 #[derive(Default, Serialize)]
 struct Preview {
-    /// Where it would run; empty for any node.
+    /// The nodes that it would run on. Empty means any node.
     on: Vec<String>,
-    /// The obstacles, for which `add` would refuse.
+    /// The obstacles that would make `add` fail.
     found: Vec<Obstacle>,
-    /// The worst first. They are unknown if an obstacle keeps the project from being read or placed.
+    /// Most serious first. Empty if an obstacle prevents reading or placing the project.
     differences: Vec<Difference>,
 }
 
@@ -100,7 +100,7 @@ pub(super) fn check(
     Ok(preview.output(&name, is_verbose, context.style))
 }
 
-/// As Compose names a project, apart from the characters that no workload's name has.
+/// Derives a name from the directory as Compose does, replacing characters that workload names do not allow.
 fn name_by_directory(file: &Path) -> Result<Name, Failure> {
     let file = std::path::absolute(file).unwrap_or_default();
     let directory = file.parent().and_then(Path::file_name).unwrap_or_default().to_string_lossy().to_lowercase();
@@ -111,7 +111,7 @@ fn name_by_directory(file: &Path) -> Result<Name, Failure> {
     })
 }
 
-/// The refusal of a project's files has all their obstacles in its details.
+/// Extracts the obstacles from a failure. An error about a project's files lists all of them in its details.
 fn obstacles(failure: Failure) -> Vec<Obstacle> {
     match serde_json::from_value(failure.details["found"].clone()) {
         Ok(all) => all,
@@ -142,7 +142,7 @@ fn find_differences(client: &Client, draft: &Draft, port_warning: Option<&str>) 
     Ok(project.differences())
 }
 
-/// How many rows of the screen a text takes.
+/// Returns the number of screen rows that a text occupies.
 fn count_rows(text: &str) -> usize {
     text.lines().map(|line| line.chars().count().div_ceil(COLUMNS).max(1)).sum()
 }
@@ -181,7 +181,7 @@ impl Preview {
             entries.push(entry);
         }
         let mut lines = vec![style.heading(&heading)];
-        // One row says how much is left out, and one is the shell's prompt.
+        // Reserve one row for the count of omitted findings, and one for the shell prompt.
         let mut rows = count_rows(&heading) + count_rows(ending) + 2;
         for (shown, entry) in entries.iter().enumerate() {
             rows += count_rows(entry);

@@ -1,4 +1,4 @@
-//! `--push` and `--build`: the images that come from this machine's engine.
+//! `--push` and `--build`: uploads images from this machine's container engine.
 
 use std::collections::BTreeSet;
 
@@ -31,7 +31,7 @@ fn is_wanted(flags: &Flags) -> bool {
     flags.has("push") || flags.has("build")
 }
 
-/// Refuses a push that cannot work, before anything is built.
+/// Rejects a push that cannot work, before anything is built.
 pub(super) fn check(flags: &Flags) -> Result<(), Failure> {
     if !is_wanted(flags) {
         return Ok(());
@@ -43,7 +43,7 @@ pub(super) fn check(flags: &Flags) -> Result<(), Failure> {
     local::require_engine()
 }
 
-/// The platform to build for, unless that is the one of this machine's engine.
+/// Returns the platform to build for, or `None` if it is the local engine's platform.
 pub(super) fn build_platform(
     client: &Client,
     draft: &Draft,
@@ -58,17 +58,17 @@ pub(super) fn build_platform(
     Ok(choose_platform(&platforms, present, local::platform().as_deref()).map(str::to_owned))
 }
 
-/// A pushed image has one platform. Among hosts that differ, the `present` one keeps the workload where it runs, and
-/// this machine's `own` needs no emulator.
+/// Picks the single platform of a pushed image. If the hosts differ, prefers `present`, which keeps the workload on its
+/// node, and then `own`, which needs no emulator.
 fn choose_platform<'a>(hosts: &[&'a str], present: Option<&str>, own: Option<&str>) -> Option<&'a str> {
-    // An engine that has not answered yet has no platform.
+    // An engine that has not responded yet has no platform.
     let known = || hosts.iter().copied().filter(|platform| !platform.is_empty());
     let find = |wanted: Option<&str>| known().find(|platform| Some(*platform) == wanted);
     let chosen = find(present).or_else(|| find(own)).or_else(|| known().next());
     chosen.filter(|platform| Some(*platform) != own)
 }
 
-/// Gives a missing image the hint that brings it from this machine. `built` are the services that the project builds.
+/// Adds a hint to a missing-image error on how to upload the image. `built` lists the services that the project builds.
 pub(super) fn advise(failure: Failure, flags: &Flags, built: &BTreeSet<String>) -> Failure {
     if failure.code != "IMAGE_NOT_PINNED" || is_wanted(flags) {
         return failure;
@@ -89,8 +89,8 @@ pub(super) struct Push<'a> {
 }
 
 impl<'a> Push<'a> {
-    /// Takes the workload's images out of this machine's engine, if the flags say so. Those that it lacks are left to the
-    /// hosts, unless they were to be built here.
+    /// Exports the workload's images from the local engine, if the flags request it. Missing images are left for the
+    /// hosts to pull, unless they were supposed to be built here.
     pub(super) fn prepare(
         context: &'a Context,
         draft: &Draft,
@@ -111,8 +111,7 @@ impl<'a> Push<'a> {
             all.extend((!is_pulled).then_some(image.reference.as_str()));
             own.extend(built.contains(service).then_some(image.reference.as_str()));
         }
-        // An image that is named by its digest is not pushed, because only a pull from the registry preserves that
-        // digest.
+        // Skip images that are referenced by digest, because only a registry pull preserves the digest.
         for reference in all.iter().filter(|reference| !reference.contains('@')) {
             let is_foreign = |exported: &Exported| {
                 exported.is_from_registry && !platforms.iter().any(|host| exported.image.fits(host))
@@ -139,7 +138,7 @@ impl<'a> Push<'a> {
         self.exported.iter().map(|exported| exported.image.clone()).collect()
     }
 
-    /// Says whether the host can give the image to others.
+    /// Uploads an image. Returns whether the host can pass the image on to other hosts.
     pub(super) fn send(&mut self, host: &EngineHost, image: &PinnedImage) -> Result<bool, Failure> {
         let exported =
             self.exported.iter().find(|exported| exported.image == *image).expect("only these images are offered");

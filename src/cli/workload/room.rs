@@ -1,4 +1,4 @@
-//! What commands say about the room that a workload has on its hosts.
+//! Describes the memory and CPU capacity that a workload has on its hosts.
 
 use postroad_api::{
     format::bytes,
@@ -24,7 +24,7 @@ pub(super) fn free(host: Capacity) -> String {
     format!("{memory} of {all_memory} and {cpu} of {all_cpu} cores are free for it")
 }
 
-/// What a replica needs, if it has a limit or was measured.
+/// Describes a replica's resource needs, if it has a limit or has been measured.
 pub(super) fn need(status: &WorkloadStatus) -> Option<String> {
     let need = status.need;
     let memory = (need.memory_bytes > 0).then(|| bytes(need.memory_bytes));
@@ -39,7 +39,7 @@ fn note(status: &WorkloadStatus, code: &str, message: String) -> Obstacle {
     Obstacle { code: code.to_owned(), message, hint }
 }
 
-/// The replicas whose own hosts have too little room.
+/// Returns a note if a replica's own host has too little capacity.
 pub(super) fn shortage(status: &WorkloadStatus) -> Option<Obstacle> {
     let runs = |candidate: &&CandidateStatus| {
         status.starting.contains(&candidate.node)
@@ -56,7 +56,7 @@ pub(super) fn shortage(status: &WorkloadStatus) -> Option<Obstacle> {
     (!hosts.is_empty()).then(|| note(status, "AVAILABILITY_NO_ROOM", format!("{need}, but {hosts}")))
 }
 
-/// Whether the other hosts have room for a failover; nothing if no node would take over.
+/// Checks whether the other hosts have capacity for a failover. Returns `None` if no node would take over.
 pub(super) fn for_failover(status: &WorkloadStatus) -> Option<Result<String, Obstacle>> {
     let is_stuck = |verdict: &Verdict| verdict.hosts.iter().all(|forecast| forecast.successors.is_empty());
     if !status.is_wanted() || status.replicas.is_empty() || status.verdict.as_deref().is_some_and(is_stuck) {

@@ -1,4 +1,4 @@
-//! Prints workloads for `workload list` and `workload show`.
+//! Formats workloads for `workload list` and `workload show`.
 
 mod placements;
 mod survival;
@@ -18,7 +18,7 @@ use postroad_host::output::{
 use super::text::{data_after_rollback, loopback_warning, ways_out};
 use crate::cli::certificate;
 
-/// The label of those lines of the definition that are shown as its addresses.
+/// The label of the definition lines that are shown as addresses.
 const ADDRESS: &str = "from";
 
 fn coloured(status: &WorkloadStatus, style: Style) -> String {
@@ -36,7 +36,7 @@ pub(super) fn list(page: &WorkloadPage, style: Style) -> String {
     grid::workload::workloads(page).select(&columns).list(style)
 }
 
-/// The parts have the order of the workload's page in the console. `verbose` adds epochs, votes and promises.
+/// Formats a workload in the same order as its console page. `verbose` adds epochs, votes and promises.
 pub(super) fn show(workload: &Workload, verbose: bool, style: Style) -> String {
     let mut lines = vec![style.heading(&workload.name)];
     let mut line = |word: &str, text: String| lines.push(format!("  {word:<9} {text}"));
@@ -64,7 +64,7 @@ fn describe_state(status: &WorkloadStatus, style: Style, line: &mut impl FnMut(&
 }
 
 fn describe_addresses(workload: &Workload, style: Style, line: &mut impl FnMut(&str, String)) {
-    // The definition has one such line for each node, in the order of their names.
+    // The definition has one such line per node, sorted by node name.
     let addresses = options::workload::lines(&workload.spec).into_iter().filter(|(label, _)| *label == ADDRESS);
     for (node, (label, text)) in workload.spec.from.keys().zip(addresses) {
         let closed = workload.status.iter().flat_map(|status| &status.closed).find(|(closed, _)| closed == node);
@@ -81,7 +81,7 @@ fn describe_addresses(workload: &Workload, style: Style, line: &mut impl FnMut(&
     }
 }
 
-/// A rollout that is under way or has failed, a change of the owner of its data, and a restore.
+/// Prints a running or failed rollout, a change of the data's owner, and a restore.
 fn describe_operation(spec: &WorkloadSpec, status: &WorkloadStatus, style: Style, line: &mut impl FnMut(&str, String)) {
     if let Some(rollout) = status.open_rollout() {
         let summary = printable(&rollout.summary()).into_owned();
@@ -98,7 +98,7 @@ fn describe_operation(spec: &WorkloadSpec, status: &WorkloadStatus, style: Style
     }
 }
 
-/// The container or project that it has adopted, or is taking over or giving back.
+/// Prints the container or project that the workload has adopted, is adopting or is giving back.
 fn describe_original(status: &WorkloadStatus, style: Style, line: &mut impl FnMut(&str, String)) {
     let Some(original) = &status.original else { return };
     let state = match original.state {
@@ -157,7 +157,7 @@ mod tests {
         assert!(list(&page, Style::default()).starts_with("There is no workload yet. Add one: "));
     }
 
-    /// A strict workload that runs on fra, with `more` in its status.
+    /// Returns a strict workload that runs on fra, with `more` merged into its status.
     fn strict_workload(more: &Value) -> Workload {
         let mut status = json!({
             "name": "api", "state": "running", "wanted": 1, "failover": "fast", "next": "par",

@@ -1,4 +1,4 @@
-//! The sentences in which commands report a workload's state, and what to do about it.
+//! Shared messages about a workload's state and the recommended next steps.
 
 use postroad_api::{
     status::workload::{RolloutStatus, WorkloadState, WorkloadStatus},
@@ -8,7 +8,7 @@ use postroad_cluster::{id::Name, printable::plain_line, workload::container::ori
 
 use super::other_data::DataChange;
 
-/// A state with its reason, in a sentence.
+/// Describes the state and its reason in one sentence.
 pub(super) fn state(workload: &Workload) -> String {
     let name = &workload.name;
     let Some(status) = &workload.status else { return format!("workload {name} is not known yet") };
@@ -23,7 +23,7 @@ pub(super) fn state(workload: &Workload) -> String {
     }
 }
 
-/// What to do about replicas that are missing.
+/// Returns the next step for missing replicas.
 pub(super) fn next_step(name: &Name, status: &WorkloadStatus) -> Option<String> {
     match status.state {
         _ if status.restart_error.is_some() => Some(format!(
@@ -42,7 +42,7 @@ pub(super) fn next_step(name: &Name, status: &WorkloadStatus) -> Option<String> 
     }
 }
 
-/// The warning and the hint for a health check that is answered with a redirect.
+/// Returns a warning and a hint if the health check gets a redirect.
 pub(super) fn redirected_check(workload: &Workload) -> Option<(String, String)> {
     let mut replicas = workload.status.iter().flat_map(|status| &status.replicas);
     let name = &workload.name;
@@ -53,7 +53,7 @@ pub(super) fn redirected_check(workload: &Workload) -> Option<(String, String)> 
     ))
 }
 
-/// A warning with its hint, if visitors reach the containers from 127.0.0.1 although nobody has chosen that.
+/// Returns a warning and a hint if clients appear to connect from 127.0.0.1 and the operator did not choose that.
 pub(super) fn loopback_warning(workload: &Workload) -> Option<(String, String)> {
     let spec = &workload.spec;
     if workload.status.as_ref()?.loopback != Some(true) || spec.loopback.is_some() || spec.port.is_none() {
@@ -69,8 +69,8 @@ pub(super) fn loopback_warning(workload: &Workload) -> Option<(String, String)> 
     ))
 }
 
-/// What to do while a takeover or a give-back waits for the original's node. Neither can be cancelled, and the node
-/// cannot be removed before the workload.
+/// Returns the options while an adoption or give-back waits for the original's node. Neither can be cancelled, and the
+/// node cannot be removed before the workload.
 pub(super) fn ways_out(status: &WorkloadStatus) -> Option<String> {
     let original = status
         .original
@@ -83,13 +83,13 @@ pub(super) fn ways_out(status: &WorkloadStatus) -> Option<String> {
     ))
 }
 
-/// Whether a workload's replicas can leave data behind for their successors.
+/// Returns whether a workload's replicas can leave data behind for their successors.
 const fn keeps_data(spec: &WorkloadSpec) -> bool {
     spec.containers.is_some() || !spec.data.directories.is_empty()
 }
 
-/// What a rollback, by hand or automatic, means for the data. Only the history says whether the two revisions of a
-/// workload of containers have the same mounts.
+/// Describes what a manual or automatic rollback means for the data. For containers, the history is needed to tell
+/// whether both revisions have the same mounts.
 pub(super) fn data_after_rollback(
     spec: &WorkloadSpec,
     rollout: &RolloutStatus,
@@ -111,7 +111,7 @@ pub(super) fn data_after_rollback(
     }
 }
 
-/// The last output of a failed replica, in lines that cannot pass for the command's own.
+/// Formats a failed replica's last output, prefixed so that it cannot be mistaken for the command's own output.
 pub(super) fn failed_output(output: &str) -> Vec<String> {
     if output.is_empty() {
         return vec!["No output was kept with the failure".to_owned()];
@@ -120,12 +120,12 @@ pub(super) fn failed_output(output: &str) -> Vec<String> {
     ["The last output before the failure:".to_owned()].into_iter().chain(lines).collect()
 }
 
-/// The nodes whose replicas serve.
+/// Lists the nodes whose replicas are serving.
 pub(super) fn nodes(status: &WorkloadStatus) -> String {
     status.serving().map(|replica| replica.node.as_str()).collect::<Vec<_>>().join(", ")
 }
 
-/// Why a workload did not move to a node.
+/// Explains why a workload did not move to a node.
 pub(super) fn why_not(workload: &Workload, to: &str) -> String {
     let candidates = workload.status.iter().flat_map(|status| &status.candidates);
     let known = candidates.into_iter().find(|candidate| candidate.node == to);

@@ -1,4 +1,4 @@
-//! `--url`: a workload's address on every ingress node, with its DNS records and its certificate.
+//! `--url`: adds a workload's address to every ingress node, and handles its DNS records and certificate.
 
 mod records;
 
@@ -28,7 +28,7 @@ use serde_json::json;
 use self::records::{Values, ask_host, values};
 use crate::cli::{Context, certificate::LETS_ENCRYPT, confirm};
 
-/// Gives the draft's ingress nodes the URLs of the flags.
+/// Assigns the URLs from the flags to the draft's ingress nodes.
 pub(super) fn spread(
     context: &Context,
     draft: &mut Draft,
@@ -57,14 +57,14 @@ pub(super) fn spread(
     Ok(())
 }
 
-/// Each HTTP address with its node.
+/// Iterates over the HTTP addresses, each with its node.
 fn addresses(spec: &WorkloadSpec) -> impl Iterator<Item = (&String, HttpAddress)> {
     let parsed = |text| HttpAddresses::new(text).and_then(|addresses| addresses.parse_each().ok()).unwrap_or_default();
     spec.from.iter().flat_map(move |(node, text)| parsed(text).into_iter().map(move |address| (node, address)))
 }
 
-/// Notes the DNS records that the new addresses of `--url` need, and offers ACME if the cluster has never had it. This
-/// comes last before the workload is sent. Without `yes` nothing is offered.
+/// Lists the DNS records that new `--url` addresses need, and offers ACME if the cluster has never used it. This is the
+/// last step before the workload is submitted. If `yes` is `None`, ACME is not offered.
 pub(in crate::cli) fn publish(
     context: &Context,
     draft: &mut Draft,
@@ -108,7 +108,7 @@ pub(in crate::cli) fn publish(
         if let Some(name) =
             new.iter().filter(|(_, address)| address.is_secure).find_map(|(_, address)| address.host.as_deref())
         {
-            // Failed orders are repeated ever more rarely.
+            // Failed orders are retried with increasing backoff.
             let hint =
                 format!("If they are new, order the certificate once they work: postroad certificate renew {name}");
             draft.done.lines.push(printable(&hint).into_owned());
@@ -119,7 +119,7 @@ pub(in crate::cli) fn publish(
         "{uncertified} needs a certificate. The cluster can order it from Let's Encrypt, if you agree to the terms at \
          https://letsencrypt.org/repository/"
     );
-    // Without a yes the workload runs all the same, and its warnings say how to get a certificate.
+    // If the user declines, the workload still runs, and its warnings explain how to get a certificate.
     if !uncertified.is_empty() && yes.is_some_and(|yes| confirm(yes, &question).is_ok()) {
         let wanted =
             CertificateEnable { directory: LETS_ENCRYPT.to_owned(), roots_base64: Vec::new(), agree_terms: true };
@@ -132,8 +132,8 @@ pub(in crate::cli) fn publish(
     Ok(())
 }
 
-/// The names for which ACME is offered. An operator who has chosen an authority, turned ACME off or put files on a node
-/// has decided already.
+/// Returns the host names to offer ACME for. It is not offered if the operator has already chosen a CA, disabled ACME
+/// or put certificate files on a node.
 fn uncertified<'a>(page: &HostPage, new: &'a [(&String, HttpAddress)]) -> BTreeSet<&'a str> {
     let needs_acme = |node: &String| {
         page.hosts
@@ -175,7 +175,7 @@ mod tests {
 
     #[test]
     fn a_record_names_an_address_on_which_the_ingress_listens() {
-        // The third column is what the host says. A `?` is a record whose value the operator has to find out.
+        // The third column is what the host reports. A `?` is a record whose value the operator has to look up.
         for (listener, advertised, own, expected) in [
             ("0.0.0.0:80", "192.0.2.1:9443", "192.0.2.9 2001:db8::1", "192.0.2.1"),
             ("192.0.2.7:80", "10.0.0.1:9443", "", "192.0.2.7"),

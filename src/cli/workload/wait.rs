@@ -1,4 +1,4 @@
-//! Prints the progress and the result of a wait for a workload.
+//! Waits for a workload, and prints the progress and the result.
 
 use std::time::{Duration, Instant};
 
@@ -16,10 +16,10 @@ use postroad_host::output::progress::ProgressOutput;
 use super::text;
 use crate::cli::Context;
 
-/// Unreached nodes that a command names; `status` has all.
+/// The maximum number of unreachable nodes to list. `status` shows all of them.
 const NAMED_MAX: usize = 5;
 
-/// Waits until the workload has reached the goal, and says how it is then. `before` is its status before the change.
+/// Waits until the workload reaches the goal, and reports its state. `before` is its status before the change.
 pub(super) fn wait(
     context: &Context,
     name: &Name,
@@ -34,7 +34,7 @@ pub(super) fn wait(
     conclude(context, name, before, waited)
 }
 
-/// Says how the workload is at the end of a wait.
+/// Reports the workload's state at the end of a wait.
 pub(super) fn conclude(
     context: &Context,
     name: &Name,
@@ -67,8 +67,8 @@ pub(super) fn conclude(
     Ok(output)
 }
 
-/// What the replica that has failed, or is not healthy, wrote last. If its node does not say, the command's next step
-/// still leads to the logs.
+/// Returns the last output of the failed or unhealthy replica. If its node does not provide it, the command's next step
+/// still points to the logs.
 fn last_output(context: &Context, workload: &Workload) -> Option<String> {
     let status = workload.status.as_ref().filter(|status| status.is_wanted())?;
     let halted = status.restart_error.as_ref().and_then(|error| error.node.as_ref());
@@ -78,7 +78,7 @@ fn last_output(context: &Context, workload: &Workload) -> Option<String> {
     let node = halted.or(unhealthy).or(failed)?;
     let request = endpoint::WORKLOAD_LAST_OUTPUT.request(&workload.name).query("node", node.as_str());
     let (lines, answer) = context.call(request).ok()?;
-    // With a warning, it is a copy of an earlier answer.
+    // A warning means that the response is a stale cached copy.
     if lines.is_empty() || !answer.warnings.is_empty() {
         return None;
     }
@@ -102,7 +102,7 @@ pub(super) fn describe(progress: Progress<'_>) -> String {
     }
 }
 
-/// A warning for each replica that was killed since the change.
+/// Returns a warning for each replica that was killed since the change.
 pub(super) fn kills(workload: &Workload, before: Option<&WorkloadStatus>, status: &WorkloadStatus) -> Vec<String> {
     let new = status.killed.iter().filter(|kill| before.is_some_and(|before| !before.killed.contains(kill)));
     let longer = (2 * workload.spec.stop_timeout().as_secs()).min(STOP_TIMEOUT_SECONDS_MAX.into());

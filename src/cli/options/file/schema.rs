@@ -1,4 +1,4 @@
-//! The schema of a resource's file, which follows from the table of its options.
+//! Derives the schema of a resource's file from its option table.
 
 use postroad_client::options::{self, Adding, Field, KeyKind, Rule, Section, SectionValues};
 use postroad_cluster::id::Name;
@@ -8,13 +8,13 @@ const UNUSED_KEY: Key = name_key("", "", "");
 
 const UNUSED_LIST: List = List { section: "", kind: Kind::Text, name: check_name, example: "", says: "", why: "" };
 
-/// The one key that is no option.
+/// Returns the `name` key, the only key that does not correspond to an option.
 pub(in crate::cli) const fn name_key(section: &'static str, example: &'static str, summary: &'static str) -> Key {
     let reason = "commands and logs use this name";
     Key { section, name: "name", kind: Kind::Name, default: None, example, summary, reason }
 }
 
-/// A schema's slices, each at the beginning of an array. A constant cannot allocate.
+/// Fixed-size storage for a schema's slices, because a constant cannot allocate.
 pub(in crate::cli) struct Parts<const ROOM: usize> {
     section: &'static str,
     keys: [Key; ROOM],
@@ -26,7 +26,7 @@ pub(in crate::cli) struct Parts<const ROOM: usize> {
 }
 
 impl<const ROOM: usize> Parts<ROOM> {
-    /// `section` has all keys that are not sections themselves.
+    /// Collects the keys of `fields`. `section` holds all keys that are not sections themselves.
     pub(in crate::cli) const fn new<R>(section: &'static str, name: Option<Key>, mut fields: &[Field<R>]) -> Self {
         let keys = [UNUSED_KEY; ROOM];
         let lists = [UNUSED_LIST; ROOM];
@@ -96,7 +96,8 @@ fn check_name(name: &str) -> Result<(), String> {
     name.parse::<Name>().map(drop).map_err(|_| Kind::Name.expected())
 }
 
-/// The key of an option that declares none. It is called as the flag is, and a list of `NAME=VALUE` is a section.
+/// Derives a key for an option that declares none. It is named after the flag, and a `NAME=VALUE` list becomes a
+/// section.
 pub(super) fn derived_key<R>(field: &Field<R>) -> options::Key {
     let kind = match field.kind {
         options::Kind::Switch | options::Kind::Choice(["on", "off", ..]) => KeyKind::Boolean,

@@ -1,5 +1,5 @@
-//! Converts values of a resource's file that are not strings: a list of nodes or arguments, and a variable that is a
-//! number or empty.
+//! Converts the values in a resource's file that are not plain strings: lists of nodes or arguments, and variables that
+//! are numbers or empty.
 
 use std::{
     collections::BTreeMap,
@@ -16,13 +16,14 @@ use postroad_host::config::{
 };
 use toml_edit::{Document, Item, TableLike, Value as Toml};
 
-/// Where each value is in its file, by its section and the present name of its key.
+/// The location of each value, indexed by section and by the key's current name.
 pub(super) type Spans = BTreeMap<(&'static str, String), Range<usize>>;
 
-/// Reads a file by its schema, which takes these values only as texts, and puts their texts in the place of its errors.
+/// Parses a file with its schema. The schema only accepts strings for these values, so its errors about them are
+/// replaced with the converted values.
 pub(super) fn read<R>(schema: &'static Schema, fields: &[Field<R>], path: &Path, source: &str) -> (Content, Spans) {
     let mut spans = Spans::new();
-    // The parser panics on some invalid texts. The schema's reader says what is wrong with those.
+    // The parser panics on some invalid input. In that case, the schema's reader reports the error.
     let Ok(Ok(document)) = catch_unwind(AssertUnwindSafe(|| Document::parse(source))) else {
         return (file::read(schema, path, source), spans);
     };
@@ -61,7 +62,7 @@ pub(super) fn read<R>(schema: &'static Schema, fields: &[Field<R>], path: &Path,
     (content, spans)
 }
 
-/// The line and the column.
+/// Returns the line and column.
 pub(super) const fn start(location: &Location) -> (usize, usize) {
     match location {
         Location::File { line, column, .. } => (*line, *column),
@@ -69,11 +70,11 @@ pub(super) const fn start(location: &Location) -> (usize, usize) {
     }
 }
 
-/// The text that a value stands for; nothing where the schema's reader is right.
+/// Converts a value to its string form. Returns `None` if the schema's reader already handles it correctly.
 fn text<R>(field: &Field<R>, value: &Toml, source: &str) -> Option<String> {
     let words = || value.as_array()?.iter().map(|word| word_of(word, source)).collect::<Option<Vec<_>>>();
     match field.key?.kind {
-        // An empty address takes the place of one that would be derived.
+        // An empty address overrides the address that would otherwise be derived.
         _ if field.rules.contains(&Rule::Address) && value.as_str() == Some("") => Some(String::new()),
         KeyKind::Words => shlex::try_join(words()?.iter().map(String::as_str)).ok(),
         KeyKind::Items | KeyKind::Section(Section { values: SectionValues::Items, .. }) => Some(words()?.join(" ")),
@@ -88,7 +89,7 @@ fn text<R>(field: &Field<R>, value: &Toml, source: &str) -> Option<String> {
     }
 }
 
-/// A single value as it was written, so that the version 1.10 does not become 1.1.
+/// Returns a scalar as it was written, so that version 1.10 does not become 1.1.
 fn word_of(value: &Toml, source: &str) -> Option<String> {
     match value {
         Toml::String(text) => Some(text.value().clone()),

@@ -1,4 +1,4 @@
-//! Writes the options of a resource as the keys of its file, always in the same order and spelling.
+//! Writes a resource's options as TOML keys, in a stable order and format.
 
 use postroad_client::options::{Adding, Argument, Field, KeyKind, Kind, Section, SectionValues};
 use postroad_cluster::id::Name;
@@ -11,7 +11,7 @@ use toml_edit::{DocumentMut, Item, Key, Value};
 pub(in crate::cli) struct Entry {
     pub(in crate::cli) section: &'static str,
     pub(in crate::cli) key: String,
-    /// In TOML.
+    /// The value in TOML syntax.
     pub(in crate::cli) value: String,
 }
 
@@ -21,7 +21,7 @@ impl Entry {
     }
 }
 
-/// The entries that say what these arguments say: first those of `main`, and then the other sections.
+/// Converts arguments to entries: first those in the `main` section, then those in the other sections.
 pub(in crate::cli) fn entries<R>(main: &'static str, fields: &[Field<R>], arguments: &[Argument]) -> Vec<Entry> {
     let mut keys = Vec::new();
     let mut sections = Vec::new();
@@ -61,7 +61,7 @@ fn of_section(name: &'static str, section: Section, text: &str) -> Entry {
     Entry { section: name, key: key.to_owned(), value: value.to_string() }
 }
 
-/// A number only if it reads back as the same text, which `007` would not.
+/// Writes a number only if it round-trips to the same text, which `007` does not.
 fn number_or_text(text: &str) -> Value {
     text.parse::<i64>().ok().filter(|number| number.to_string() == text).map_or_else(|| text.into(), Value::from)
 }
@@ -72,7 +72,7 @@ fn size(text: &str) -> Value {
     unit.map_or_else(|| number_or_text(text), |(unit, shift)| format!("{}{unit}", bytes >> shift).into())
 }
 
-/// A whole file.
+/// Renders a complete file.
 pub(in crate::cli) fn text(main: &str, name: Option<&Name>, entries: &[Entry]) -> String {
     let mut lines = vec![format!("[{main}]\n")];
     let mut section = main;
@@ -87,7 +87,7 @@ pub(in crate::cli) fn text(main: &str, name: Option<&Name>, entries: &[Entry]) -
     lines.concat()
 }
 
-/// A file's text with the entries that differ between `old` and `new` changed. Comments and all other lines stay.
+/// Updates the entries in `text` that differ between `old` and `new`, preserving comments and all other lines.
 pub(in crate::cli) fn edited(schema: &Schema, text: &str, old: &[Entry], new: &[Entry]) -> Option<String> {
     let mut document: DocumentMut = text.parse().ok()?;
     let gone = old.iter().filter(|entry| !new.iter().any(|other| other.has_key_of(entry))).map(|entry| (entry, false));

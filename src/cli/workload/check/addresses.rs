@@ -1,4 +1,4 @@
-//! What `workload check` says of the URLs that a new workload is to get.
+//! Checks the URLs of a new workload for `workload check`.
 
 use postroad_admin::model::addresses::{Address, Addresses};
 use postroad_api::{
@@ -11,10 +11,10 @@ use postroad_core::collect::Collect as _;
 
 use super::finding;
 
-/// The most rows that a page of addresses has.
+/// The maximum page size for addresses.
 const ROWS_MAX: &str = "1000";
 
-/// An obstacle for each URL that another workload has on one of the same nodes.
+/// Returns an obstacle for each URL that another workload already uses on one of the same nodes.
 pub(in crate::cli::workload) fn find_taken(client: &Client, spec: &WorkloadSpec) -> Result<Vec<Obstacle>, Failure> {
     let mut urls = Vec::new();
     for addresses in spec.from.values().filter_map(|text| HttpAddresses::new(text)) {
@@ -35,7 +35,7 @@ pub(in crate::cli::workload) fn find_taken(client: &Client, spec: &WorkloadSpec)
     Ok(found)
 }
 
-/// A link is no rival, since a workload may take its address over.
+/// Links do not conflict, because a workload may take over a link's address.
 fn conflicts(known: &Address, url: &str) -> bool {
     known.kind == "workload" && without_scheme(&known.url) == without_scheme(url)
 }

@@ -1,4 +1,4 @@
-//! What `set` and `adopt` say before they give a standby to data that cannot be copied soundly.
+//! The warning that `set` and `adopt` show before adding a standby for data that cannot be copied consistently.
 
 use postroad_client::{Client, plan::draft::Draft};
 use postroad_cluster::printable::printable;
@@ -7,17 +7,17 @@ use serde_json::json;
 use super::Report;
 use crate::cli::workload::data::{fencing::describe_price, measure::Subject};
 
-/// The field of a command's result that has the findings. A result with it promises no copy and no promotion.
+/// The result field that holds the findings. If it is present, the result does not promise copies or promotion.
 pub(in crate::cli::workload) const OBSTACLES: &str = "copy_obstacles";
 
-/// Measures data that is to get its first standby, and adds what is found to the draft's warnings. If anything stands
-/// against copies, this returns the question for the operator.
+/// Measures data that is about to get its first standby, and adds the findings to the draft's warnings. Returns a
+/// confirmation prompt if anything prevents reliable copies.
 pub(in crate::cli::workload) fn warn(client: &Client, data: &Subject<'_>, draft: &mut Draft) -> Option<String> {
     let mut report = Report::default();
     data.check(client, &mut report);
-    // Data that could not be measured is a note.
+    // A failure to measure the data is reported as a note.
     draft.warnings.extend(report.notes.into_iter().map(|note| note.message));
-    // The source of a mount that the same change adds is not made yet.
+    // The source of a mount that this same change adds does not exist yet.
     report.found.retain(|obstacle| obstacle.code != "AVAILABILITY_NODE_UNFIT");
     if report.found.is_empty() {
         return None;

@@ -1,4 +1,5 @@
-//! What `workload check` says of a stored project: what its new containers cost it, and which services have a gap.
+//! The `workload check` findings for an existing Compose project: what it loses when its containers are recreated, and
+//! which services have downtime during an update.
 
 use std::collections::BTreeMap;
 
@@ -20,7 +21,7 @@ use super::{Report, finding, has_no_failover};
 
 const UPDATE_GAP: &str = "AVAILABILITY_UPDATE_GAP";
 
-/// Why each replica of a project has new containers, and what to do about it. Nothing if its containers last.
+/// Returns why each replica gets new containers, and a hint. Returns `None` if the containers are reused.
 pub(in crate::cli::workload) fn why_renewed(
     spec: &WorkloadSpec,
     has_lease: bool,
@@ -38,7 +39,7 @@ pub(in crate::cli::workload) fn has_mount(spec: &WorkloadSpec, kind: MountKind) 
     spec.containers.iter().flat_map(|containers| &containers.mounts).any(|mount| mount.kind == kind)
 }
 
-/// Whether a replica on another host serves during an update.
+/// Returns whether a replica on another host serves traffic during an update.
 pub(in crate::cli::workload) fn updates_elsewhere(spec: &WorkloadSpec) -> bool {
     let is_anchored = spec.containers.as_ref().is_some_and(|containers| containers.anchor().is_some());
     match spec.policy.mode() {
@@ -55,7 +56,7 @@ pub(in crate::cli::workload) fn add_life(client: &Client, workload: &Workload, r
     report.promises.extend(cost_of_renewal(workload));
     let unchanged = WorkloadDefinition { definition_base64: String::new() };
     let answer = client.send(endpoint::WORKLOAD_COMPARE.with(&workload.name, &unchanged));
-    // Only a control node at format level 4 knows the services. Without them, the general note stays.
+    // Only a control node at format level 4 knows the services. Without them, keep the general note.
     if let Ok(Comparison { services: Some(services), .. }) = answer.and_then(|answer| read::<Comparison>(&answer)) {
         name_gaps(workload, &services, report);
     }

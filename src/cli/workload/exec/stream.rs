@@ -1,4 +1,4 @@
-//! Connects this process's input, output and terminal to a command on a replica's host.
+//! Connects this process's stdin, stdout, stderr and terminal to a command on a replica's host.
 
 use std::{
     fs::File,
@@ -28,14 +28,13 @@ use tokio::{
 use super::terminal::{self, RawMode};
 use crate::cli::Context;
 
-/// How much is read at once, of the input and of the connection.
+/// The read buffer size for stdin and the connection.
 const READ_BYTES: usize = 64 << 10;
 
-/// What a shell adds to the number of the signal that has ended a command.
+/// Shells report death by signal as this value plus the signal number.
 const SIGNALLED: i32 = 128;
 
-/// Runs the command, whose exit status becomes that of this process. With `--json`, the beginning of its output is
-/// returned instead of written.
+/// Runs the command and adopts its exit status. With `--json`, returns the start of its output instead of printing it.
 pub(super) fn run(context: &Context, start: &CommandStart) -> Result<Output, Failure> {
     let client = context.client()?;
     let is_json = context.global.json;
@@ -47,8 +46,8 @@ pub(super) fn run(context: &Context, start: &CommandStart) -> Result<Output, Fai
     let mut kept = is_json.then(KeptOutput::default);
     let ended = runtime.block_on(async {
         let connection = client.upgrade(&endpoint::COMMAND_START.with(start), CommandStart::PROTOCOL).await?;
-        // Signals are caught before raw mode begins, so that the terminal is always restored. Without raw mode there is
-        // nothing to restore, and signals act as usual.
+        // Catch signals before entering raw mode, so that the terminal is always restored. Without raw mode there is
+        // nothing to restore, and signals keep their default behavior.
         let ending = [SignalKind::hangup(), SignalKind::interrupt(), SignalKind::quit(), SignalKind::terminate()];
         let signals = ending.into_iter().filter(|_| is_raw).map(|kind| Ok((kind, signal(kind)?)));
         let signals = signals.collect::<io::Result<Vec<_>>>().map_err(|error| local("catch signals", &error))?;
@@ -61,11 +60,11 @@ pub(super) fn run(context: &Context, start: &CommandStart) -> Result<Output, Fai
             status = pass_output(BufReader::with_capacity(READ_BYTES, from_host), kept.as_mut()) => status,
         }
     });
-    // A write may hang on a pipe that nobody reads.
+    // Do not wait, because a write may be blocked on a pipe that nobody reads.
     runtime.shutdown_background();
     let status =
         ended.map_err(|failure| Failure { message: format!("{}: {}", start.node, failure.message), ..failure })?;
-    // A status above 255 becomes 255. Its lowest byte alone could be 0, which would mean success.
+    // Clamp to 255. Truncating to the low byte could give 0, which means success.
     let _ = context.exit.set(u8::try_from(status).unwrap_or(u8::MAX).into());
     Ok(kept.map(|kept| super::answer(&start.node, &kept.with(Some(status)))).unwrap_or_default())
 }
@@ -82,8 +81,8 @@ async fn first_of(mut signals: Vec<(SignalKind, Signal)>) -> SignalKind {
     signals[index].0
 }
 
-/// Sends standard input to the host, and completes only if reading it fails. No end of file is sent then, because the
-/// command would take the input for complete.
+/// Sends stdin to the host. Completes only on a read error, in which case no EOF is sent, because the command would
+/// treat its input as complete.
 async fn pass_input(host: &mut (impl AsyncWrite + Unpin), start: &CommandStart) -> Failure {
     let (sender, mut frames) = mpsc::channel(1);
     if start.terminal.is_some() {
@@ -98,12 +97,12 @@ async fn pass_input(host: &mut (impl AsyncWrite + Unpin), start: &CommandStart) 
     }
     if start.has_input {
         let has_terminal = start.terminal.is_some();
-        // A read of standard input cannot be given up, so it has a thread that nobody waits for.
+        // A read from stdin cannot be cancelled, so it runs on a detached thread.
         thread::spawn(move || read_input(&sender, has_terminal));
     }
     while let Some(frame) = frames.recv().await {
         match frame {
-            // The output says why the host takes no more.
+            // The output stream reports why the host stopped accepting input.
             Ok(frame) if frame.write_padded(host).await.is_err() => break,
             Ok(_) => {}
             Err(error) => return local("read the input", &error),
@@ -116,7 +115,7 @@ fn read_input(frames: &mpsc::Sender<io::Result<Frame>>, has_terminal: bool) {
     let mut buffer = vec![0; READ_BYTES];
     loop {
         let frame = match io::stdin().read(&mut buffer) {
-            // A raw terminal has no end of its input but a hang-up.
+            // A raw terminal only reaches EOF on a hangup.
             Ok(0) if has_terminal => Err(io::ErrorKind::UnexpectedEof.into()),
             Ok(0) => Ok(Frame::InputEnd),
             Ok(length) => Ok(Frame::Input(Bytes::copy_from_slice(&buffer[..length]))),
@@ -130,10 +129,10 @@ fn read_input(frames: &mpsc::Sender<io::Result<Frame>>, has_terminal: bool) {
     }
 }
 
-/// Returns the exit status, once all output is written.
+/// Writes all output, then returns the exit status.
 async fn pass_output(mut host: impl AsyncRead + Unpin, mut kept: Option<&mut KeptOutput>) -> Result<i32, Failure> {
     let unwritten = |error: io::Error| local("write the output", &error);
-    // Without the buffer of standard output, which looks for lines.
+    // Bypass `stdout`, which is line-buffered.
     let open = |stream: &dyn AsFd| stream.as_fd().try_clone_to_owned().map(File::from).map(Arc::new).map_err(unwritten);
     let files = [open(&io::stdout())?, open(&io::stderr())?];
     loop {
@@ -150,7 +149,7 @@ async fn pass_output(mut host: impl AsyncRead + Unpin, mut kept: Option<&mut Kep
         }
         let file = Arc::clone(&files[usize::from(is_error)]);
         match spawn_blocking(move || (&*file).write_all(&bytes)).await.map_err(io::Error::other).flatten() {
-            // Whoever reads the output has read enough, as `head` does.
+            // The reader closed the pipe, as `head` does.
             Err(error) if error.kind() == io::ErrorKind::BrokenPipe => {
                 return Ok(SIGNALLED + SignalKind::pipe().as_raw_value());
             }

@@ -1,8 +1,8 @@
-//! New workloads of a fleet that start side by side, and are followed with one request for all.
+//! Starts a fleet's new workloads in parallel, and polls them all with a single request.
 //!
-//! A workload may be held up by those before it: hosts pull few images at a time, the leader places few workloads at a
-//! time, and a program may fail until its database runs. So its time to start, and that of `--timeout`, begins only
-//! when those have ended. It is done as soon as it runs.
+//! Earlier workloads can delay later ones: hosts limit concurrent image pulls, the leader limits concurrent placements,
+//! and a program may fail until its database is up. A workload's start timeout and `--timeout` therefore only begin
+//! once the earlier workloads have finished starting. It counts as done as soon as it is running.
 
 use std::{
     collections::BTreeMap,
@@ -28,34 +28,35 @@ use super::{
 };
 use crate::cli::{Context, read};
 
-/// How many workloads are added from the oldest one on that does not run yet. It bounds the programs that start at once,
-/// and what is added beside a workload that turns out to fail. A cluster accepts about as many while one starts.
+/// The size of the sliding window of additions, counted from the oldest workload that is not running yet. It limits
+/// concurrent starts, and how much is added after a workload that later fails. A cluster accepts about this many
+/// workloads in the time that one takes to start.
 const AHEAD_MAX: usize = 32;
 
-/// The workloads that were added and have not ended their start.
+/// The workloads that were added and are still starting.
 pub(in crate::cli) struct Additions<'a> {
     context: &'a Context,
     timeout: Option<Duration>,
-    /// The oldest first.
+    /// Oldest first.
     under_way: Vec<Addition>,
-    /// How many were added so far.
+    /// The number of workloads added so far.
     count: usize,
     answered: Instant,
 }
 
 struct Addition {
-    /// What the caller knows it by.
+    /// The caller's index for this workload.
     place: usize,
-    /// How many were added before it.
+    /// The number of workloads added before this one.
     number: usize,
     draft: Draft,
     workload: Workload,
     wait: Wait<'static>,
-    /// The end of `--timeout`, once that has begun.
+    /// The `--timeout` deadline, once the timeout has started.
     deadline: Option<Instant>,
 }
 
-/// What a node has said of all workloads.
+/// The response to a request for all workloads.
 #[derive(Default)]
 struct Listed {
     statuses: BTreeMap<Name, WorkloadStatus>,
@@ -76,7 +77,7 @@ impl<'a> Additions<'a> {
         self.under_way.first().is_none_or(|oldest| self.count - oldest.number < AHEAD_MAX)
     }
 
-    /// Sends a new workload, and returns once the cluster has accepted it.
+    /// Submits a new workload, and returns once the cluster has accepted it.
     pub(in crate::cli) fn add(&mut self, place: usize, prepared: Prepared, yes: bool) -> Result<(), Failure> {
         let (draft, _) = prepared.provide(self.context, yes)?;
         let workload = read(&self.context.change(Wanted::Workload(&draft))?)?;
@@ -86,12 +87,12 @@ impl<'a> Additions<'a> {
         Ok(())
     }
 
-    /// Looks at the workloads once, after a pause, and returns the place and the result of each whose wait has ended.
-    /// If the command `is_stopping`, the time runs for all at once, so that it ends soon.
+    /// Polls the workloads once after a delay, and returns the index and result of each one that has finished. If
+    /// `is_stopping`, all timeouts run concurrently so that the command exits soon.
     pub(in crate::cli) fn follow(&mut self, is_stopping: bool) -> Vec<(usize, Result<Output, Failure>)> {
         let pause = self.answered.elapsed();
         sleep(ASK_EVERY.saturating_sub(pause));
-        // Nobody looks at a workload during a question, an upload or other additions, so that time is not its own.
+        // Do not count time spent on prompts, uploads or other additions, because no polling happened then.
         for addition in &mut self.under_way {
             addition.deadline = addition.deadline.map(|deadline| deadline + pause.saturating_sub(ASK_EVERY));
         }
@@ -113,7 +114,7 @@ impl<'a> Additions<'a> {
         ended
     }
 
-    /// The list is long, so it is not read for a single workload.
+    /// Fetches all workloads. The list is long, so it is skipped if only one workload is starting.
     fn list(&self) -> Result<Listed, Failure> {
         let mut listed = Listed::default();
         if self.under_way.len() > 1 {
@@ -126,7 +127,7 @@ impl<'a> Additions<'a> {
         Ok(listed)
     }
 
-    /// Returns how a workload's wait has ended, if it has. Its time runs only if it `is_due`.
+    /// Returns the result of a workload's wait, if it has finished. Its timeout only runs if `is_due`.
     fn look(&self, addition: &mut Addition, listed: &Listed, is_due: bool) -> Result<Option<Waited>, Failure> {
         let warnings = if let Some(status) = listed.statuses.get(&addition.draft.name) {
             addition.workload.status = Some(status.clone());
@@ -152,7 +153,7 @@ impl<'a> Additions<'a> {
     }
 }
 
-/// The result that `workload add` has after this wait.
+/// Builds the same result that `workload add` would return after this wait.
 fn conclude(context: &Context, draft: Draft, waited: Waited) -> Result<Output, Failure> {
     let output = wait::conclude(context, &draft.name, None, waited)?;
     change::conclude_addition(context, draft, output)

@@ -1,5 +1,7 @@
-//! A workload among the files of a fleet. Unlike `workload apply`, such a file keeps the pinned images until it names
-//! others: a change of a link must not deploy whatever a tag has come to mean.
+//! Applies a workload file that is part of a fleet.
+//!
+//! Unlike with `workload apply`, the pinned images are kept until the file refers to different ones. Changing a link,
+//! for example, must not deploy whatever a tag points to by now.
 
 use postroad_api::{
     Failure, Output, endpoint,
@@ -34,24 +36,24 @@ use super::super::{
 };
 use crate::cli::{Context, options::file::Source, passphrase};
 
-/// A workload that differs from its file, and is ready to be sent.
+/// A workload that differs from its file and is ready to be submitted.
 #[derive(Clone)]
 pub(in crate::cli) struct Prepared {
     pub(in crate::cli) draft: Draft,
     pub(in crate::cli) before: Option<Workload>,
-    /// What changes in its Compose project.
+    /// The changes to its Compose project.
     pub(in crate::cli) update: Update,
     flags: Flags,
 }
 
-/// A workload with its texts as they are stored. It refuses one with an option that this release would drop.
+/// Reads a workload with its exact stored values. Fails if it has an option that this release would drop.
 pub(in crate::cli) fn stored(client: &Client, name: &Name) -> Result<Workload, Failure> {
     Ok(present::workload_to_change(client, name)?.0)
 }
 
-/// Prepares the workload that a file describes, or returns `None` if the workload matches the file already. Hosts may
-/// pull images for it, but nothing else changes. With `sends`, an image that no host can get is built on this machine,
-/// or taken from it.
+/// Prepares the workload that a file describes, or returns `None` if the workload already matches it. Hosts may pull
+/// images, but nothing else changes. If `sends` is set, an image that no host can pull is built on or pushed from this
+/// machine.
 pub(in crate::cli) fn prepare(
     context: &Context,
     name: &Name,
@@ -63,7 +65,8 @@ pub(in crate::cli) fn prepare(
     let kept = before.map(|before| with_pins_of(context, before, source)).transpose()?.flatten();
     let resolve = |flags: &Flags| {
         let mut draft = Draft::declared(name, flags)?;
-        // The plan of a fleet shows a `start-first` that begins to count, and its confirmation is the consent.
+        // Do not prompt for a newly effective `start-first`. The fleet's plan shows it, and confirming the plan covers
+        // it.
         images::resolve(context, &mut draft, flags, before, true).map(|update| (draft, update))
     };
     let (mut draft, mut update) = match kept.map_or_else(|| resolve(&flags), Ok) {
@@ -81,7 +84,7 @@ pub(in crate::cli) fn prepare(
         return Ok(Some(Prepared { draft, before: None, update, flags }));
     };
     update.add_gaps(&context.client()?, &draft, before)?;
-    // Which host has pinned the same images is no difference.
+    // Ignore which host pinned the images.
     let mut compared = draft.spec.clone();
     if let Some((new, old)) = compared.containers.as_mut().zip(before.spec.containers.as_ref()) {
         new.pinned_on = old.pinned_on;
@@ -90,7 +93,7 @@ pub(in crate::cli) fn prepare(
     Ok(differs.then(|| Prepared { draft, before: Some(before.clone()), update, flags }))
 }
 
-/// Gives a draft what the cluster has chosen for the workload, and a file does not say.
+/// Copies values into the draft that the cluster chose for the workload and that the file does not set.
 fn inherit(draft: &mut Draft, before: Option<&Workload>) -> Result<(), Failure> {
     let steps = plan(Wanted::DeclaredWorkload(draft), &before.cloned().map(Present::from).unwrap_or_default())?;
     if let Some(spec) =
@@ -101,7 +104,7 @@ fn inherit(draft: &mut Draft, before: Option<&Workload>) -> Result<(), Failure> 
     Ok(())
 }
 
-/// Gives a draft the definition in its Compose files, and returns that with what the present one was made from.
+/// Sets the draft's definition from its Compose files. Returns it, and the origin of the current definition.
 fn define(
     context: &Context,
     draft: &mut Draft,
@@ -117,7 +120,7 @@ fn define(
     Ok((description, origin))
 }
 
-/// The draft of a file that names the images which the workload has.
+/// Builds a draft that keeps the pinned images, if the file refers to the same images as the workload.
 fn with_pins_of(context: &Context, before: &Workload, source: &Source) -> Result<Option<(Draft, Update)>, Failure> {
     let flags = Flags::from(source.given());
     let client = context.client()?;
@@ -129,7 +132,7 @@ fn with_pins_of(context: &Context, before: &Workload, source: &Source) -> Result
             return Ok(None);
         }
     } else {
-        // The host of the images says which volumes they declare.
+        // The host that pinned the images is needed to report which volumes they declare.
         let hosts = jobs::engines(&client)?.hosts;
         let has_host = hosts.iter().any(|host| Some(host.id) == old.pinned_on && host.engine.problem.is_none());
         if !has_host || !flags.has("compose") {
@@ -162,7 +165,7 @@ fn with_pins_of(context: &Context, before: &Workload, source: &Source) -> Result
     Ok(Some((draft, update.unwrap_or_default())))
 }
 
-/// The arguments that a workload would be exported with if its file were applied. No host is asked for an image.
+/// Returns the arguments that the workload would export after applying its file, without asking hosts for images.
 pub(in crate::cli) fn arguments(
     context: &Context,
     source: &Source,
@@ -170,20 +173,20 @@ pub(in crate::cli) fn arguments(
 ) -> Result<Vec<Argument>, Failure> {
     let flags = Flags::from(source.given());
     let mut draft = Draft::declared(&before.name, &flags)?;
-    // The project's files may be elsewhere for now. Without them, the keys that they imply are written out.
+    // The project's files may be missing here. In that case, the keys that they imply are written explicitly.
     let mut defined = draft.clone();
     if flags.has("compose") && define(context, &mut defined, &flags, before).is_ok() {
         draft = defined;
     }
     Choice::prepare(&context.client()?, &mut draft, &flags, Some(before))?;
-    // The URLs stay as long as they give each node the addresses that it has.
+    // Keep the URLs as long as they produce each node's current addresses.
     let mut spread = draft.clone();
     let has_urls =
         urls::spread(context, &mut spread, &flags, Some(before)).is_ok() && spread.spec.from == before.spec.from;
     if has_urls {
         draft = spread;
     }
-    // The default of its failover depends on its mounts, which a file does not list.
+    // The default failover setting depends on the mounts, which a file does not list.
     if let Some((new, old)) = draft.spec.containers.as_mut().zip(before.spec.containers.as_ref()) {
         new.mounts.clone_from(&old.mounts);
     }
@@ -196,18 +199,18 @@ pub(in crate::cli) fn arguments(
 }
 
 impl Prepared {
-    /// Makes what the workload needs before it is sent, and may ask for that. Returns its draft, and what it is now.
+    /// Creates the workload's prerequisites, prompting if needed. Returns its draft and its current state.
     pub(super) fn provide(self, context: &Context, yes: bool) -> Result<(Draft, Option<Workload>), Failure> {
         let Self { mut draft, before, flags, .. } = self;
         mounts::provide(context, &mut draft, yes)?;
-        // Confirming a plan does not accept the terms of an ACME authority, so those need their own question. After
-        // `--yes` nobody expects a question, so none is asked.
+        // Confirming a plan does not accept an ACME CA's terms, so those need a separate prompt. With `--yes`, the user
+        // expects no prompt, so none is shown.
         let asks = !(yes && passphrase::is_interactive());
         urls::publish(context, &mut draft, &flags, before.as_ref(), asks.then_some(false))?;
         Ok((draft, before))
     }
 
-    /// Sends the workload. If it `waits`, it does so until it runs or its rollout has ended.
+    /// Submits the workload. If `waits` is set, waits until it is running or its rollout has finished.
     pub(in crate::cli) fn carry_out(
         self,
         context: &Context,
@@ -224,7 +227,7 @@ impl Prepared {
     }
 }
 
-/// Gives a workload the links of `wanted`, which it had to do without until their targets were there.
+/// Adds the links of `wanted`, which were deferred until their targets existed.
 pub(in crate::cli) fn link(
     context: &Context,
     name: &Name,
@@ -238,7 +241,7 @@ pub(in crate::cli) fn link(
     if following.detach || !before.status.is_some_and(|status| status.is_wanted()) {
         return Ok(output);
     }
-    // A new workload is awaited as any other is: until it runs, and not until it is proven.
+    // As for any new workload, wait until it is running, not until it is proven.
     if before.rollouts.len() > 1 {
         change::await_rollout(context, name, following.timeout)
     } else {
@@ -246,7 +249,7 @@ pub(in crate::cli) fn link(
     }
 }
 
-/// Stops a workload and removes it. Its data stays on its node.
+/// Stops and removes a workload. Its data stays on its node.
 pub(in crate::cli) fn remove(context: &Context, name: &Name) -> Result<Output, Failure> {
     let stopped = order::order(context, name, &WorkloadOrder::Stop)?;
     if stopped.exit.is_some() { Ok(stopped) } else { order::remove(context, name, true, false) }

@@ -1,5 +1,7 @@
-//! Ctrl-C while a command follows a rollout, a move, a backup or a restore. The command says that it continues, and then
-//! dies of the signal. A shell would go on with its script after a command that merely exits.
+//! Handles Ctrl-C while a command follows a rollout, a move, a backup or a restore.
+//!
+//! The command reports that the operation continues, and then re-raises the signal. If it exited normally instead, a
+//! calling shell script would keep running.
 
 use std::{
     fs,
@@ -10,18 +12,18 @@ use std::{
 use nix::sys::signal::{SigSet, Signal, raise};
 use postroad_host::output::result::{Output, print};
 
-/// What the command prints if it is interrupted now.
+/// The output to print if the command is interrupted now.
 static RESULT: Mutex<Option<Output>> = Mutex::new(None);
 
 fn result() -> MutexGuard<'static, Option<Output>> {
     RESULT.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// Once this is dropped, Ctrl-C prints nothing.
+/// A guard for the interrupt output. After it is dropped, Ctrl-C prints nothing.
 pub(in crate::cli) struct Interrupt(());
 
 impl Interrupt {
-    /// Must be called on the command's only thread, so that no other thread gets the signal.
+    /// Must be called while the command has a single thread, so that no other thread receives the signal.
     pub(in crate::cli) fn catch(json: bool) -> Self {
         static CAUGHT: Once = Once::new();
         CAUGHT.call_once(|| {
@@ -30,9 +32,9 @@ impl Interrupt {
                 return;
             }
             thread::spawn(move || {
-                // These calls fail only for a signal that does not exist.
+                // These calls only fail for an invalid signal.
                 let _ = signals.wait();
-                // The lock is kept, so that the command cannot print a second result.
+                // Hold the lock, so that the command cannot print a second result.
                 let mut result = result();
                 if let Some(output) = result.take() {
                     let _ = print(&Ok(output), json);
@@ -56,7 +58,7 @@ impl Drop for Interrupt {
     }
 }
 
-/// A script's background commands ignore Ctrl-C, and a blocked signal would be delivered nonetheless.
+/// Returns whether `SIGINT` is ignored, as in a script's background jobs. Blocking it would make it deliverable again.
 fn is_ignored() -> bool {
     let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
     let mask = status.lines().find_map(|line| u64::from_str_radix(line.strip_prefix("SigIgn:")?.trim(), 16).ok());

@@ -1,4 +1,4 @@
-//! The text and the JSON with which a command that has followed a rollout ends (AV-36).
+//! Builds the final text and JSON of a command that followed a rollout (AV-36).
 
 use std::collections::BTreeMap;
 
@@ -16,8 +16,8 @@ use serde_json::json;
 
 use crate::cli::workload::text;
 
-/// The command's result. `written` is the last output of the failed replica, and `history` is that of a workload
-/// whose containers were rolled back.
+/// Builds the command's result. `written` is the failed replica's last output. `history` is set if the workload's
+/// containers were rolled back.
 pub(super) fn report(
     outcome: Outcome,
     view: &View,
@@ -78,7 +78,7 @@ fn next_step(outcome: Outcome, workload: &Workload, rollout: Option<&RolloutStat
     })
 }
 
-/// Which revisions serve on which nodes.
+/// Describes which revisions are serving on which nodes.
 fn serving(status: &WorkloadStatus) -> String {
     let mut nodes = BTreeMap::<Option<u32>, Vec<&str>>::new();
     for replica in status.serving() {

@@ -1,4 +1,4 @@
-//! Which lines of a workload's output are shown, and in which order.
+//! Filters and orders a workload's log lines.
 
 use std::iter::repeat;
 
@@ -7,22 +7,22 @@ use postroad_core::{collect::StableSort as _, time::WallTime};
 use postroad_host::output::errors::Failure;
 use time::{OffsetDateTime, format_description::well_known::Rfc3339};
 
-/// The most parts that are read of one node. It keeps 64 of them, and a hostile one might never stop.
+/// The maximum number of parts to read from one node. A node keeps 64, but a malicious one might never stop.
 const PARTS_MAX: usize = 128;
 
 #[derive(Debug, Default)]
 pub(super) struct Filter {
-    /// What the lines of the wanted service begin with.
+    /// The line prefix of the selected service.
     pub(super) prefix: String,
     pub(super) since: Option<WallTime>,
-    /// How many of the latest lines of each node.
+    /// The number of recent lines to keep per node.
     pub(super) count: usize,
 }
 
-/// A line among those of all nodes.
+/// A line in the merged log of all nodes.
 #[derive(Debug)]
 pub(super) struct Line {
-    /// Its time, or that of the last line before it that has one.
+    /// The line's timestamp, or the last timestamp before it if it has none.
     pub(super) at: WallTime,
     pub(super) text: String,
 }
@@ -33,7 +33,7 @@ fn timed(part: &mut WorkloadOutput) -> Vec<(String, Option<WallTime>)> {
 }
 
 impl Filter {
-    /// Leaves the wanted lines in a node's newest part, and adds those of earlier parts. It returns warnings.
+    /// Filters a node's newest part, and prepends matching lines from earlier parts. Returns warnings.
     pub(super) fn select(
         &self,
         newest: &mut WorkloadOutput,
@@ -54,7 +54,7 @@ impl Filter {
             let is_last = !lines.is_empty() && !lines.iter().any(|(_, time)| is_recent(*time));
             for (text, time) in lines.drain(..).rev() {
                 if !is_recent(time) {
-                    // A line without a time is too old for sure if a later one is.
+                    // A line without a timestamp is certainly too old if a later line is.
                     is_past |= time.is_some();
                     lacks_times |= !is_past;
                 } else if text.starts_with(&self.prefix) {
@@ -83,7 +83,7 @@ impl Filter {
         warnings
     }
 
-    /// The wanted lines of a part that has just been written. One without a time is new all the same.
+    /// Filters a part that was just written. Lines without a timestamp are kept, because they are known to be new.
     pub(super) fn select_new(&self, part: &mut WorkloadOutput) {
         let is_wanted = |(text, time): &(String, Option<WallTime>)| {
             text.starts_with(&self.prefix) && (time.is_none() || *time >= self.since)
@@ -92,7 +92,7 @@ impl Filter {
     }
 }
 
-/// Adds the lines of these parts to others, in the order of their times.
+/// Merges the lines of `parts` into `lines` in timestamp order.
 pub(super) fn merge(lines: &mut Vec<Line>, parts: &[WorkloadOutput], is_named: bool) {
     for part in parts {
         let name = if is_named { format!("{}: ", part.node) } else { String::new() };
@@ -105,7 +105,7 @@ pub(super) fn merge(lines: &mut Vec<Line>, parts: &[WorkloadOutput], is_named: b
     lines.stable_sort_by_key(|line| line.at);
 }
 
-/// A time as `--since` takes it: one that is so long ago, or a date with or without its time.
+/// Parses a `--since` value: a duration before now, a date, or a date and time.
 pub(in crate::cli::workload) fn parse_since(text: &str, now: WallTime) -> Result<WallTime, String> {
     let dated = [text.to_owned(), format!("{text}T00:00:00Z")].map(|text| OffsetDateTime::parse(&text, &Rfc3339));
     if let Some(time) = dated.into_iter().flatten().next() {
@@ -137,7 +137,7 @@ pub(in crate::cli::workload) fn parse_since(text: &str, now: WallTime) -> Result
 mod tests {
     use super::*;
 
-    /// Lines such as `db | a@5`, with their time after the `@`.
+    /// Builds a part from lines such as `db | a@5`, where the timestamp follows the `@`.
     fn part(node: &str, lines: &[&str], earlier: Option<usize>) -> WorkloadOutput {
         let time = |line: &&str| line.split_once('@').map(|(_, time)| WallTime(time.parse().unwrap()));
         let (times, lines) = (lines.iter().map(time).collect(), lines.iter().map(ToString::to_string).collect());

@@ -1,4 +1,4 @@
-//! The tool `manage_docker_availability`: the operations on containers with typed fields, under the names of AV-26.
+//! The `manage_docker_availability` tool: container operations with typed parameters, named as in AV-26.
 
 use postroad_client::options::{
     Parameter,
@@ -12,10 +12,10 @@ use serde_json::{Value, json};
 
 pub(super) const NAME: &str = "manage_docker_availability";
 
-/// The failback delay of priority mode, unless the call names one (AV-22).
+/// The default failback delay in priority mode (AV-22).
 const FAILBACK_SECONDS: u32 = 300;
 
-/// Each operation with its verb. `enable` adds a workload instead if the call says what to run.
+/// Maps each operation to a subcommand. `enable` maps to `add` instead if the call specifies what to run.
 const OPERATIONS: [(&str, &str); 10] = [
     ("check", "check"),
     ("enable", "adopt"),
@@ -31,17 +31,23 @@ const OPERATIONS: [(&str, &str); 10] = [
 
 const SWITCH: ParameterKind = Boolean("false", "true");
 
-/// The parameters that are not in the table of a workload's options, each with its type, its flag and its description.
+/// The parameters that are not in the workload option table, as `(name, type, flag, description)`.
 const OF_VERBS: [(&str, ParameterKind, &str, &str); 6] = [
-    ("confirm", Text, "yes", "For disable, and for enable without image or compose: the workload's name again"),
-    ("container", Text, "container", "The running container to check or adopt, if it has another name"),
-    ("project", Text, "project", "The running Compose project to check or adopt, if it has another name"),
-    ("priorityMode", SWITCH, "failback", "Whether it returns to an earlier node of nodePriority"),
+    (
+        "confirm",
+        Text,
+        "yes",
+        "The workload's name again, as confirmation for disable, and for enable without image or \
+                              compose",
+    ),
+    ("container", Text, "container", "The running container to check or adopt, if its name differs"),
+    ("project", Text, "project", "The running Compose project to check or adopt, if its name differs"),
+    ("priorityMode", SWITCH, "failback", "Whether to fail back to an earlier node in nodePriority"),
     ("survivor", Text, "on", "For disable: the node that keeps the workload"),
-    ("detach", SWITCH, "detach", "Whether to answer at once, instead of at the end of the rollout"),
+    ("detach", SWITCH, "detach", "Whether to return immediately instead of waiting for the rollout"),
 ];
 
-/// Every parameter with its flag.
+/// Iterates over all parameters with their flags.
 fn parameters() -> impl Iterator<Item = (Parameter, &'static str)> {
     let of_verbs = OF_VERBS.map(|(name, kind, flag, description)| (Parameter { name, kind, description }, flag));
     TABLE.iter().filter_map(|field| Some((field.parameter?, field.flag))).chain(of_verbs)
@@ -56,7 +62,7 @@ fn schema(kind: ParameterKind) -> Value {
     }
 }
 
-/// The values for a flag; nothing if the argument has another type.
+/// Converts an argument to flag values. Returns `None` if it has the wrong type.
 fn values(kind: ParameterKind, argument: &Value) -> Option<Vec<String>> {
     match kind {
         Text => Some(vec![argument.as_str()?.to_owned()]),
@@ -79,12 +85,13 @@ pub(super) fn tool() -> Tool {
     let schema =
         json!({ "type": "object", "properties": properties, "required": required, "additionalProperties": false });
     let about = "Keep a Docker container or Compose project available on several nodes. check lists the obstacles. \
-                 enable adopts what runs under the workload's name without a restart, or starts image or compose. \
-                 update changes the given fields. disable ends the failover, and gives an adopted original back.";
+                 enable adopts the running container or project with the workload's name without a restart, or starts \
+                 image or compose. update changes the given fields. disable turns off failover and gives back an \
+                 adopted original.";
     Tool::new(NAME, about, object(schema)).with_annotations(ToolAnnotations::new().read_only(false).destructive(true))
 }
 
-/// The command of a call. Its parser refuses the fields that the operation does not take.
+/// Converts a call to CLI arguments. The CLI parser rejects fields that the operation does not accept.
 pub(super) fn words(arguments: &Value) -> Result<Vec<String>, Failure> {
     let wrong = |what: String| Failure::usage(what).hint("The tool's input schema describes the arguments");
     let has = |name: &str| !arguments[name].is_null();
@@ -99,7 +106,7 @@ pub(super) fn words(arguments: &Value) -> Result<Vec<String>, Failure> {
         None => return Err(wrong("operation is missing or unknown".to_owned())),
     };
     let mut words = vec![verb.to_owned(), name.to_string()];
-    // `any` empties the list, so that nodePriority is the whole order.
+    // `any` clears the list, so that `nodePriority` defines the complete order.
     if matches!(verb, "add" | "adopt") || has("nodePriority") {
         words.push("--on=any".to_owned());
     }

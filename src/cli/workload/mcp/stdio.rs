@@ -1,5 +1,7 @@
-//! Messages as lines on standard input and output. The library's own transport would break scripts that pipe requests
-//! in: it abandons pending answers 5 s after the input has ended, and drops a last line that has no line break.
+//! A line-based MCP transport over stdin and stdout.
+//!
+//! The library's own transport would break scripts that pipe requests in. It abandons pending responses 5 s after EOF,
+//! and drops a final line that has no newline.
 
 use std::{
     collections::HashSet,
@@ -18,27 +20,27 @@ use serde::Deserialize as _;
 use serde_json::{Value, json};
 use tokio::sync::{mpsc, oneshot};
 
-/// The longest message: several times the largest workload.
+/// The maximum message size, several times the size of the largest workload.
 const LINE_BYTES_MAX: u64 = 64 << 10;
 
-/// The most requests without an answer, each of which may be a process. Further ones wait in the pipe.
+/// The maximum number of in-flight requests, each of which may be a process. Additional requests wait in the pipe.
 const OPEN_MAX: usize = 32;
 
-/// The revision of a client that names none.
+/// The protocol revision for a client that does not specify one.
 const DEFAULT_PROTOCOL: &str = "2025-06-18";
 
 pub(super) struct StdioTransport {
     lines: mpsc::Receiver<Vec<u8>>,
-    /// The requests that are neither answered nor cancelled.
+    /// The requests that are in flight.
     open: HashSet<RequestId>,
     is_output_closed: bool,
 }
 
-/// The thread that reads. It is never joined, since a blocking read cannot be cancelled.
+/// A handle to the reader thread. It is never joined, because a blocking read cannot be cancelled.
 pub(super) struct Reader(oneshot::Receiver<Failure>);
 
 impl Reader {
-    /// Why it has stopped before the input ended.
+    /// Returns the error that stopped the thread before EOF, if any.
     pub(super) fn failure(mut self) -> Option<Failure> {
         self.0.try_recv().ok()
     }
@@ -62,11 +64,11 @@ impl StdioTransport {
         written
     }
 
-    /// The message of a line. Where that is none, the client is told so, unless it expects no answer.
+    /// Parses a line. If it is invalid, sends an error to the client, unless the client expects no response.
     fn parse(&mut self, line: &[u8]) -> Option<ClientJsonRpcMessage> {
         let (error, id) = match serde_json::from_slice(line) {
             Ok(Value::Object(mut fields)) => {
-                // Scripts leave out what never varies.
+                // Scripts often omit this constant field.
                 fields.entry("jsonrpc").or_insert_with(|| json!("2.0"));
                 let mut message = Value::Object(fields);
                 complete_handshake(&mut message);
@@ -81,13 +83,13 @@ impl StdioTransport {
             Ok(_) => (ErrorData::invalid_request("a message must be one JSON object", None), None),
             Err(_) => (ErrorData::parse_error("this is not JSON", None), None),
         };
-        // A closed output ends the session.
+        // Ignore the error, because a closed stdout ends the session anyway.
         let _ = self.write(&ServerJsonRpcMessage::error(error, id));
         None
     }
 }
 
-/// Adds the parameters of `initialize` that a script has left out.
+/// Fills in the `initialize` parameters that a script omitted.
 fn complete_handshake(message: &mut Value) {
     if message["method"] != "initialize" {
         return;
@@ -127,8 +129,8 @@ impl Transport<RoleServer> for StdioTransport {
         ready(self.write(&message))
     }
 
-    /// The next message of the client. While open requests must be answered first, this future never completes. Sending
-    /// an answer needs `self` too, so the caller drops the future and calls this again.
+    /// Returns the client's next message. If in-flight requests must finish first, this future never completes. Sending
+    /// a response also needs `self`, so the caller drops the future and then calls this again.
     async fn receive(&mut self) -> Option<ClientJsonRpcMessage> {
         while !self.is_output_closed {
             if self.open.len() >= OPEN_MAX {

@@ -1,5 +1,5 @@
-//! The MCP tools, and the command that each call runs. One tool accepts every command, and one has typed fields for
-//! containers. The others are marked read-only, so that a client can allow them without asking.
+//! Defines the MCP tools and maps each call to a command. One tool accepts any command, and one has typed parameters
+//! for containers. The others are marked read-only, so that a client can allow them without asking.
 
 use postroad_cluster::id::Name;
 use postroad_host::output::errors::Failure;
@@ -11,7 +11,7 @@ use super::docker;
 
 const MANAGE: &str = "manage_availability";
 
-/// The tools that only read, each with its verb.
+/// The read-only tools and their subcommands.
 const READERS: [(&str, &str); 6] = [
     ("list_workloads", "list"),
     ("show_workload", "show"),
@@ -21,11 +21,11 @@ const READERS: [(&str, &str); 6] = [
     ("read_workload_logs", "logs"),
 ];
 
-/// What a call comes to.
+/// The command that a call maps to.
 pub(super) enum Call {
-    /// The words of a command that only reads.
+    /// The arguments of a read-only command.
     Read(Vec<String>),
-    /// The words of a command that may change something, as the client sent them.
+    /// The arguments of a command that may change something, as sent by the client.
     Change(Vec<String>),
 }
 
@@ -45,7 +45,7 @@ struct LogsArguments {
     node: Option<String>,
 }
 
-/// All tools, described by the help of their commands.
+/// Returns all tools. Their descriptions come from the commands' help text.
 pub(super) fn all(mut parser: clap::Command) -> Vec<Tool> {
     let description = r#"A verb and its arguments, as ["move", "api", "web-2"]; ["set", "--help"] lists all fields"#;
     let command = json!({ "type": "array", "items": { "type": "string" }, "description": description });
@@ -72,15 +72,15 @@ fn reader(name: &'static str, verb: &str, parser: &clap::Command) -> Tool {
         .with_annotations(ToolAnnotations::new().read_only(true).open_world(false))
 }
 
-/// Why the arguments of a call are refused.
+/// Why a call's arguments were rejected.
 pub(super) enum WrongArguments {
-    /// They do not fit the tool's schema.
+    /// They do not match the tool's schema.
     Schema(Failure),
-    /// A value is wrong.
+    /// A value is invalid.
     Value(Failure),
 }
 
-/// Nothing if there is no such tool, and an error if its arguments are wrong.
+/// Maps a call to a command. Returns `None` for an unknown tool, and an error for invalid arguments.
 pub(super) fn call(tool: &str, arguments: JsonObject) -> Option<Result<Call, WrongArguments>> {
     let arguments = Value::Object(arguments);
     if tool == MANAGE {

@@ -1,4 +1,5 @@
-//! New mounts of a project whose files are on a machine that is no host. Its paths and volumes mean nothing there.
+//! Checks the new mounts of a project that is deployed from a machine outside the cluster. That machine's paths and
+//! volumes do not exist on the hosts.
 
 use std::{env, path::Path};
 
@@ -21,7 +22,7 @@ use postroad_cluster::{
 };
 use postroad_services::workload::docker::images::local;
 
-/// Whether there is nothing at a path that could be missed. A directory that cannot be read may be full.
+/// Returns whether a path is missing or an empty directory. An unreadable directory does not count as empty.
 pub(super) fn is_empty(path: &Path) -> bool {
     !path.exists() || path.read_dir().is_ok_and(|mut entries| entries.next().is_none())
 }
@@ -30,7 +31,7 @@ fn refused(message: &str, hint: &str) -> Failure {
     Failure::refused(code::AVAILABILITY_HAS_MOUNTS.as_str(), printable(message)).hint(printable(hint))
 }
 
-/// Refuses a source that means something of this machine, and warns of data that stays here. It makes nothing.
+/// Rejects sources that refer to this machine, and warns about local data that is not copied. Creates nothing.
 pub(super) fn check(
     client: &Client,
     workload: &Name,
@@ -72,7 +73,7 @@ pub(super) fn check(
                 return Err(refused(&message, "Stop it first, as with: docker compose stop"));
             }
         } else {
-            // Compose has turned ~ and ${PWD} into such paths.
+            // Compose expands `~` and `${PWD}` to these paths.
             let own = [env::home_dir(), env::current_dir().ok()];
             let is_own = own.iter().flatten().any(|own| own.parent().is_some() && path.starts_with(own));
             if !is_own && is_empty(path) {

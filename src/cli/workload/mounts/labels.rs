@@ -1,4 +1,4 @@
-//! Decides which `z` and `Z` of a definition's bind mounts a workload records.
+//! Decides which `SELinux` labels (`z` and `Z`) on a definition's bind mounts the workload records.
 
 use postroad_api::{
     Failure, endpoint,
@@ -17,8 +17,8 @@ use postroad_client::{
 use postroad_cluster::workload::container::mount::Mount;
 use postroad_core::level::Level;
 
-/// Takes out the labels that the cluster cannot store, and those that would replace a service to no purpose. `before`
-/// are the mounts that the workload has. Earlier releases have recorded no label, whatever the files said.
+/// Removes labels that the cluster cannot store, and labels that would needlessly recreate a service. `before` has the
+/// current mounts. Earlier releases recorded no labels, regardless of the Compose files.
 pub(super) fn settle(
     client: &Client,
     draft: &mut Draft,
@@ -45,7 +45,7 @@ pub(super) fn settle(
             }
         }
     }
-    // A deploy key may not ask for the level, so this is not asked while nothing changes.
+    // Only query the format level if a label changes, because a deploy key is not allowed to query it.
     if added.iter().all(|mount| mount.selinux.is_empty()) {
         return Ok(());
     }
@@ -63,7 +63,7 @@ pub(super) fn settle(
     Ok(())
 }
 
-/// Whether one of these nodes says that it has `SELinux`. An empty `on` means every node.
+/// Returns whether any of these nodes reports `SELinux`. An empty `on` means all nodes.
 fn has_selinux(client: &Client, on: &[String]) -> bool {
     let Ok(mut hosts) = jobs::engines(client).and_then(|page| Hosts::choose(&page, None, on)) else { return false };
     let answers = hosts.ask::<bool>(client, &Task::Storage(StorageTask::HasSelinux));

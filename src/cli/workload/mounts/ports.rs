@@ -1,4 +1,4 @@
-//! The ports of a project that its node could not publish. The engine would say so only when a container starts.
+//! Detects project ports that the node cannot publish. The engine would only report them when a container starts.
 
 use std::{collections::BTreeSet, net::SocketAddr};
 
@@ -17,8 +17,8 @@ use postroad_cluster::{
 };
 use postroad_services::workload::docker::definition::without_ports;
 
-/// Takes the ports that the node's ingress has out of a definition, and returns the warning. A stored workload that has
-/// published nothing so far goes on like that, since its other ports may be ones that nobody should reach.
+/// Removes the ports that the node's ingress uses from a definition, and returns a warning. An existing workload that
+/// has published no ports continues to publish none, because its other ports may not be meant to be exposed.
 pub(super) fn leave_out_ingress(
     client: &Client,
     node: &str,
@@ -48,14 +48,14 @@ fn list_numbers(ports: &BTreeSet<u16>) -> String {
     format!("{noun} {}", some(ports.iter().map(u16::to_string)))
 }
 
-/// An obstacle for each port that the node could not publish.
+/// Returns an obstacle for each port that the node cannot publish.
 pub(in crate::cli::workload) fn find_busy(client: &Client, workload: &Name, settled: &Settled) -> Vec<Obstacle> {
     let Some(node) = &settled.node else { return Vec::new() };
     if settled.ports.is_empty() {
         return Vec::new();
     }
     let task = StorageTask::BusyPorts { workload: workload.clone(), ports: settled.ports.clone() };
-    // A node of an earlier release cannot tell, and a deploy key may not ask. The start then shows it.
+    // Ignore errors: an older node cannot check this, and a deploy key is not allowed to. The start then fails instead.
     let busy: Vec<(SocketAddr, String)> = jobs::run(client, node, Task::Storage(task)).unwrap_or_default();
     let mut obstacles = Vec::new();
     for (address, why) in busy {

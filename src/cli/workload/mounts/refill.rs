@@ -1,5 +1,5 @@
-//! What an update does with the local files of a relative bind mount that the node has a copy of, such as a
-//! `./nginx.conf` without `:ro`. It deploys them if only they have changed, and otherwise asks or warns.
+//! Updates the node's copy of a relative bind mount, such as `./nginx.conf` without `:ro`. The local files are deployed
+//! if only they have changed. Otherwise the command asks or warns.
 
 use std::{collections::BTreeMap, path::Path};
 
@@ -30,18 +30,18 @@ use postroad_services::workload::docker::{
 use super::is_kept_by_node;
 use crate::cli::{confirm, passphrase};
 
-/// The largest archive. In Base64 it fits into one request.
+/// The maximum archive size. Encoded as Base64, it fits in one request.
 const PACKED_BYTES_MAX: usize = 84 << 10;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Verdict {
     Keep,
     Deploy,
-    /// Both sides have changed, or the node does not know what it was given.
+    /// Both sides have changed, or the node has no record of what it received.
     Ask,
 }
 
-/// `local` is the fingerprint of the local files.
+/// Decides what to do with a source. `local` is the fingerprint of the local files.
 fn judge(local: &str, is_directory: bool, copy: &Filling) -> Verdict {
     let is_known = copy.present.as_deref() == Some(local) || copy.placed.as_deref() == Some(local);
     if is_known || is_directory != copy.is_directory {
@@ -58,20 +58,20 @@ pub(super) fn task(workload: &Name, refill: &Refill) -> StorageTask {
     StorageTask::Refill { workload: workload.clone(), path: source, base64, is_forced }
 }
 
-/// The sources that a node keeps through an update.
+/// Handles the sources that a node keeps across an update.
 pub(super) struct Kept<'a> {
     pub(super) client: &'a Client,
     pub(super) node: &'a str,
     pub(super) workload: &'a Name,
-    /// Whether no question is wanted. That is no consent to overwrite data, since scripts always say it.
+    /// Whether to skip prompts. This does not permit overwriting data, because scripts always pass `--yes`.
     pub(super) yes: bool,
 }
 
 impl Kept<'_> {
-    /// Notes the refills and the warnings, and has the definition replace the services whose files change.
+    /// Records the refills and warnings, and changes the definition so that services with changed files are recreated.
     pub(super) fn plan(&self, settled: &mut Settled, definition: &mut Definition) -> Result<(), Failure> {
         let mut deployed = Fingerprints::new();
-        // A workload that is added again finds the copies of the removed one.
+        // A workload that is added again reuses the copies of the removed one.
         for new in settled.new.iter().filter(|new| is_kept_by_node(new)) {
             let source = &new.wanted.mount.source;
             deployed.extend(self.inspect(source)?.and_then(|copy| Some((source.clone(), copy.updated?))));
@@ -93,7 +93,7 @@ impl Kept<'_> {
         Ok(())
     }
 
-    /// Returns the fingerprint of the files that this update or an earlier one has deployed into a source.
+    /// Plans one source. Returns the fingerprint of the files that this or an earlier update deployed to it.
     fn plan_source(&self, settled: &mut Settled, local: &Path, source: &str) -> Result<Option<String>, Failure> {
         let copy = self.inspect(source)?;
         let is_covered = settled.refills.iter().any(|refill| Path::new(source).starts_with(&refill.source));
@@ -113,7 +113,7 @@ impl Kept<'_> {
         Ok(copy.and_then(|copy| copy.updated))
     }
 
-    /// Nothing if the node does not write there, as in the directory of an adopted project.
+    /// Returns `None` if the node does not manage the source, such as an adopted project's directory.
     fn inspect(&self, source: &str) -> Result<Option<Filling>, Failure> {
         let task = StorageTask::Filling { workload: self.workload.clone(), path: source.to_owned() };
         match jobs::run(self.client, self.node, Task::Storage(task)) {
@@ -122,7 +122,7 @@ impl Kept<'_> {
         }
     }
 
-    /// The refill of a source, if it is to get one, with the fingerprint of its new files.
+    /// Returns a source's refill, if it needs one, with the fingerprint of the new files.
     fn choose(
         &self,
         local: &Path,
@@ -154,7 +154,7 @@ impl Kept<'_> {
         confirm(false, &printable(&question)).is_ok()
     }
 
-    /// Says how local files differ from what the node has in their place, if they do.
+    /// Describes how the local files differ from the node's copy, if they do.
     fn find_difference(&self, local: &Path, source: &str) -> Result<Option<String>, Failure> {
         let node = self.node;
         let digests = archive::digests(local);
@@ -165,7 +165,7 @@ impl Kept<'_> {
         let Some(mut names): Option<Vec<String>> = jobs::run(self.client, node, Task::Storage(task))? else {
             return Ok(Some(format!("{node} cannot read {source}, so it was not compared with {}", local.display())));
         };
-        // The local files may be the live ones, which a container is writing.
+        // The local files may be live data that a container is writing, so skip files that changed in the meantime.
         names.retain(|name| archive::digest(local, name).is_some_and(|now| digests.get(name) == Some(&now)));
         if names.is_empty() {
             return Ok(None);

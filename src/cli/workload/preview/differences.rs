@@ -1,4 +1,4 @@
-//! How a project that is about to be added would differ from the same one under Compose. It asks no node.
+//! Lists how a project would behave differently as a workload than under Compose. This module makes no requests.
 
 use postroad_api::types::{
     WorkloadSpec,
@@ -22,9 +22,9 @@ use super::super::check::{
 
 #[derive(Debug, Serialize)]
 pub(super) struct Difference {
-    /// A stable word for scripts.
+    /// A stable identifier for scripts.
     pub(super) kind: &'static str,
-    /// The services that it concerns; empty for the project as a whole.
+    /// The affected services. Empty if it applies to the whole project.
     pub(super) services: Vec<String>,
     pub(super) message: String,
     pub(super) hint: String,
@@ -38,7 +38,7 @@ impl Differences {
         self.0.push(Difference { kind, services: Vec::new(), message: message.to_owned(), hint: hint.to_owned() });
     }
 
-    /// Adds one that concerns these services, unless there are none. Their names go before the message.
+    /// Adds a difference for these services, if there are any. The message is prefixed with their names.
     fn add_for(&mut self, kind: &'static str, services: Vec<String>, message: &str, hint: &str) {
         if !services.is_empty() {
             let message = format!("{}: {message}", some(&services));
@@ -47,24 +47,24 @@ impl Differences {
     }
 }
 
-/// A project whose nodes, mounts and ports are settled.
+/// A project whose nodes, mounts and ports have been resolved.
 pub(super) struct Project<'a> {
     pub(super) name: &'a str,
     pub(super) spec: &'a WorkloadSpec,
-    /// Its name under Compose, and its services.
+    /// The Compose project name and services.
     pub(super) outline: &'a Value,
     pub(super) has_lease: bool,
-    /// Whether it gets a lease as soon as the cluster has the relays for one.
+    /// Whether it will get a lease once the cluster has enough relays.
     pub(super) awaits_relays: bool,
     pub(super) has_level_4: bool,
     pub(super) has_podman: bool,
-    /// The one of `warnings` about ports that are left out.
+    /// The entry in `warnings` about unpublished ports.
     pub(super) port_warning: Option<&'a str>,
-    /// What `add` would warn of.
+    /// The warnings that `add` would print.
     pub(super) warnings: &'a [String],
 }
 
-/// A service's restart policy, without the number of its attempts. It is empty if the files give none.
+/// Returns a service's restart policy without its retry count, or an empty string if it has none.
 fn policy(service: &Value) -> &str {
     let policy = service["labels"]["postroad.restart"].as_str().unwrap_or_default();
     policy.split(':').next().unwrap_or_default()
@@ -74,7 +74,7 @@ fn is_one_off(service: &Value) -> bool {
     service["labels"]["postroad.one-off"] == "true"
 }
 
-/// Whether the engine would start it again after any exit.
+/// Returns whether the engine would restart the service after any exit.
 fn always_returns(service: &Value) -> bool {
     matches!(policy(service), "always" | "unless-stopped")
 }
@@ -84,7 +84,7 @@ fn has_ports(service: &Value) -> bool {
 }
 
 impl Project<'_> {
-    /// The worst first: what cannot be reached, what loses data, what needs a change, and then what is merely other.
+    /// Returns the differences by severity: unreachable ports, data loss, required changes, and then everything else.
     pub(super) fn differences(&self) -> Vec<Difference> {
         let mut all = Differences::default();
         self.add_ports(&mut all);
@@ -129,13 +129,13 @@ impl Project<'_> {
         }
     }
 
-    /// Whether its exit with 0 counts as the end of its work.
+    /// Returns whether exit status 0 means that the service has completed.
     fn may_finish(&self, name: &str, service: &Value) -> bool {
         let awaiting = self.select(|_, other| other["depends_on"][name]["condition"] == "service_healthy");
         !self.is_main(name) && !always_returns(service) && awaiting.is_empty()
     }
 
-    /// Whether a new replica has forgotten that it has finished.
+    /// Returns whether a new replica runs the service again although it had completed.
     fn is_forgotten(&self, name: &str, service: &Value) -> bool {
         let needs_scratch = self.mounts().iter().any(|mount| {
             let is_concerned = mount.service == name || !service["depends_on"][&mount.service].is_null();
@@ -238,7 +238,7 @@ impl Project<'_> {
                 Some(gap) if can_overlap && (asks || self.is_main(&name)) => {
                     all.add_for("gap", vec![name], &format!("an update has a gap, because {gap}"), "");
                 }
-                // Compose stops each service for its update too, so that is news only where an overlap was asked for.
+                // Compose also stops each service to update it, so only report this if an overlap was requested.
                 _ if asks => stopping.push(name),
                 _ => {}
             }
@@ -302,7 +302,7 @@ mod tests {
 
     use super::*;
 
-    /// The kinds that every project has.
+    /// The kinds that apply to every project.
     const ALWAYS: [&str; 4] = ["compose-up", "logs", "inspect", "labels"];
 
     #[test]

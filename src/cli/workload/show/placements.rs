@@ -1,4 +1,4 @@
-//! What `workload show` says of a workload's replicas, their services, and the nodes that may run them.
+//! The part of `workload show` about replicas, their services and the candidate nodes.
 
 use postroad_api::{
     status::workload::{ReplicaStatus, WorkloadStatus},
@@ -56,7 +56,7 @@ fn describe_replica(replica: &ReplicaStatus, verbose: bool, style: Style) -> Str
     parts.join("; ")
 }
 
-/// What a replica uses, where its host counts that.
+/// Formats a replica's resource usage, if its host measures it.
 fn usage(usage: &ReplicaUsage) -> Option<String> {
     let memory = usage.memory_bytes.map(|memory| format!("{} of memory", bytes(memory)));
     let cpu = usage.cpu_percent.map(|percent| format!("{percent} % of a core"));

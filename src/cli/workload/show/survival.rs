@@ -1,4 +1,4 @@
-//! What `workload show` says of the losses that a workload survives, and of the relays that vote on its lease.
+//! The part of `workload show` about the failures that a workload survives, and the relays that vote on its lease.
 
 use postroad_admin::model::losses;
 use postroad_api::{
@@ -26,7 +26,7 @@ pub(super) fn describe(workload: &Workload, verbose: bool, style: Style, line: &
     describe_voters(status, verbose, style, line);
 }
 
-/// A stopped workload has no verdict, and a node of an earlier release sends none.
+/// The fallback for a stopped workload, which has no verdict, and for older nodes, which do not send one.
 fn describe_without_verdict(
     spec: &WorkloadSpec,
     status: &WorkloadStatus,
@@ -54,7 +54,7 @@ fn failover(spec: &WorkloadSpec, status: &WorkloadStatus, style: Style) -> Optio
         return Some(format!("none, it waits for the owner of its data or a promotion: postroad workload data {name}"));
     }
     match (&status.next, status.state) {
-        // The lines about single points say why.
+        // The lines about single points of failure explain this case.
         (Some(_), _) if status.lacks_majority_for_takeover() => None,
         (Some(next), WorkloadState::Running | WorkloadState::Degraded) if !status.needs_lease() => {
             let after = spec.policy.replace_after_seconds;
@@ -76,7 +76,7 @@ fn failover(spec: &WorkloadSpec, status: &WorkloadStatus, style: Style) -> Optio
     }
 }
 
-/// A relay whose vote is missing is always shown, since the hint of `WORKLOAD_FEW_VOTERS` leads here.
+/// A relay with a missing vote is always shown, because the hint for `WORKLOAD_FEW_VOTERS` points here.
 fn describe_voters(status: &WorkloadStatus, verbose: bool, style: Style, line: &mut impl FnMut(&str, String)) {
     let holds_lease = status.spare_votes().is_some();
     for voter in &status.voters {

@@ -1,7 +1,7 @@
-//! The addresses that DNS records need for a node's ingress.
+//! Finds the IP addresses for the DNS records of a node's ingress.
 //!
-//! The cluster knows one address of a node. An ingress that listens on all addresses may have one of the other family
-//! too, which only its host can tell.
+//! The cluster knows one address per node. An ingress that listens on all addresses may also have one in the other
+//! address family, which only its host knows.
 
 use std::{
     collections::BTreeSet,
@@ -14,23 +14,23 @@ use postroad_core::collect::Collect as _;
 
 use crate::cli::Context;
 
-/// Prints the lasting addresses of the interfaces with a default route, which leaves out those of Docker and VPNs.
+/// Prints the stable addresses of the interfaces with a default route, which excludes Docker and VPN interfaces.
 const LIST_ADDRESSES: &str = "PATH=$PATH:/usr/sbin:/sbin; for family in -4 -6; do \
     for device in $(ip $family route show default | sed -n 's/.* dev \\([^ ]*\\).*/\\1/p'); do \
     ip -o $family address show dev $device scope global primary -deprecated -tentative | \
     sed -n 's/.* inet6* \\([^ /]*\\).*/@address \\1/p'; done; done";
 
-/// What precedes each address, since a login shell may print lines of its own.
+/// The prefix of each address, because a login shell may print lines of its own.
 const MARK: &str = "@address ";
 
-/// The values of a node's records.
+/// The values of a node's DNS records.
 pub(super) struct Values {
     pub(super) ips: BTreeSet<IpAddr>,
-    /// Whether the operator has to find out the address for an A record.
+    /// Whether the operator has to look up the address for an A record.
     pub(super) lacks_ipv4: bool,
 }
 
-/// The addresses of a node's host, if the context has that host and it answers.
+/// Returns the addresses of a node's host, if that host is in the context and reachable.
 pub(super) fn ask_host(context: &Context, node: &str) -> Vec<IpAddr> {
     let Ok(Some(saved)) = context.saved() else { return Vec::new() };
     let Some(host) = saved.hosts.iter().find(|host| host.node.as_str() == node) else { return Vec::new() };
@@ -39,7 +39,7 @@ pub(super) fn ask_host(context: &Context, node: &str) -> Vec<IpAddr> {
     text.lines().filter_map(|line| line.split_once(MARK)?.1.parse().ok()).collect()
 }
 
-/// The addresses at which a node's ingress is most likely reached. `ask_host` is called only if a family is missing.
+/// Returns the most likely addresses of a node's ingress. `ask_host` is only called if an address family is missing.
 pub(super) fn values(host: &Host, ask_host: impl FnOnce() -> Vec<IpAddr>) -> Values {
     let listeners: Vec<IpAddr> =
         host.ingress.iter().flat_map(|ingress| &ingress.listeners).map(SocketAddr::ip).collect();
@@ -47,16 +47,16 @@ pub(super) fn values(host: &Host, ask_host: impl FnOnce() -> Vec<IpAddr>) -> Val
     if !bound.is_empty() {
         return Values { ips: bound, lacks_ipv4: false };
     }
-    // A record for IPv6 would lead nowhere if the ingress listens only on IPv4. One on `[::]` takes both.
+    // An IPv6 record is useless if the ingress only listens on IPv4. A listener on `[::]` accepts both.
     let takes_ipv6 = listeners.iter().any(IpAddr::is_ipv6);
     let advertised = host.advertised.iter().filter_map(|address| address.to_socket_addrs().ok()).flatten();
     let mut ips = advertised.map(|address| address.ip()).filter(|ip| ip.is_ipv4() || takes_ipv6).collect_set();
     let needs_ipv4 = !ips.iter().any(IpAddr::is_ipv4);
     let needs_ipv6 = takes_ipv6 && !ips.iter().any(IpAddr::is_ipv6);
-    // A node that has named no listener has not answered, and its host may be down.
+    // A node without listeners has not responded, so its host may be down.
     let own = if (needs_ipv4 || needs_ipv6) && !listeners.is_empty() { ask_host() } else { Vec::new() };
     if needs_ipv4 {
-        // A private address is shown with a note, since the provider may map a public one to it.
+        // A private address is shown with a note, because the provider may map a public address to it.
         ips.extend(own.iter().copied().filter(IpAddr::is_ipv4).min_by_key(|ip| is_private(*ip)));
     }
     if needs_ipv6 {
