@@ -14,7 +14,7 @@ pub const FIELDS: &[Field<BalancerSet>] = &[
         "to",
         "ID=HOST:PORT",
         Kind::List,
-        "Add a database node, or change its address; can be repeated",
+        "Add a database node or change its address; can be repeated",
         databases,
         add_database,
     )
@@ -46,13 +46,13 @@ pub const FIELDS: &[Field<BalancerSet>] = &[
     )
     .adding(Adding::Required {
         value_name: "NODE",
-        help: "A node that is to run the balancer; can be repeated",
+        help: "A node to run the balancer on; can be repeated",
         check: None,
     })
     .removal(Removal {
         flag: "off",
         value_name: "NODE",
-        help: "Stop running the balancer on this node, which closes its ports and connections there; can be repeated",
+        help: "Stop the balancer on this node, closing its ports and connections; can be repeated",
         check: check_name,
         key: |node| node,
         remove: |balancer, node| {

@@ -30,8 +30,8 @@ pub const FIELDS: &[Field<LinkOptions>] = &[
     )
     .adding(Adding::Required {
         value_name: "NODE=ADDRESS:PORT",
-        help: "A node that accepts connections, and the address that it listens on; localhost means both 127.0.0.1 \
-               and ::1. With a URL such as <https://example.org>, the node is an HTTP ingress. Can be repeated",
+        help: "A node that accepts connections and its listen address; can be repeated. localhost means both \
+               127.0.0.1 and ::1. With a URL such as <https://example.org>, the node acts as an HTTP ingress",
         check: None,
     })
     .removal(Removal {
@@ -56,7 +56,7 @@ pub const FIELDS: &[Field<LinkOptions>] = &[
         "to",
         "NODE[=HOST:PORT]",
         Kind::Text,
-        "The new target node, with the target's address if that changes too",
+        "The new target node, and optionally a new target address",
         |link| vec![link.target()],
         set_target,
     )
@@ -71,7 +71,7 @@ pub const FIELDS: &[Field<LinkOptions>] = &[
         "spread",
         "RELAYS",
         Kind::Text,
-        "How many relays new connections are spread over, 1 to 8",
+        "The number of relays to spread new connections over, from 1 to 8",
         |link| match link.rest.spread {
             Some(spread) if spread != SPREAD_DEFAULT => vec![spread.to_string()],
             _ => Vec::new(),
@@ -83,8 +83,8 @@ pub const FIELDS: &[Field<LinkOptions>] = &[
     )
     .default("2")
     .adding(Adding::Defaulted {
-        help: "How many relays new connections are spread over, 1 to 8. With more relays, fewer connections stall \
-               when one dies; each relay costs one more circuit between the nodes",
+        help: "The number of relays to spread new connections over, from 1 to 8. With more relays, fewer connections \
+               stall when one fails, but each relay needs another circuit between the nodes",
     })
     .show(Show::Lines(|link| {
         let relays = plural(link.rest.spread.unwrap_or(SPREAD_DEFAULT).into(), "relay");
@@ -101,7 +101,7 @@ pub const FIELDS: &[Field<LinkOptions>] = &[
         "reserved",
         "SWITCH",
         Kind::Choice(&["on", "off"]),
-        "Whether an overloaded relay refuses this link's new connections last; for databases and storage",
+        "Whether an overloaded relay rejects this link's new connections last; use it for databases and storage",
         |link| if link.is_reserved() { vec!["on".to_owned()] } else { Vec::new() },
         |link, word| {
             link.rest.reserved = Some(word == "on");

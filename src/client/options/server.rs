@@ -35,7 +35,7 @@ pub const FIELDS: [Field<ServerSpec>; 15] = [
         "probe",
         "PROTOCOL",
         Kind::Choice(&PROTOCOLS),
-        "The protocol that nodes probe the server with; choose the one that its clients use [default: tcp]",
+        "The protocol to probe the server with; use the same one as its clients [default: tcp]",
         |server| values((server.probe.protocol != Protocol::Tcp).then(|| server.probe.protocol.as_str())),
         set_protocol,
     )
@@ -47,7 +47,7 @@ pub const FIELDS: [Field<ServerSpec>; 15] = [
         "route",
         "ROUTE",
         Kind::List,
-        "A route (a named group of servers) to put the server in; can be repeated",
+        "Add the server to this route (a named group of servers); can be repeated",
         |server| server.routes.iter().map(Name::to_string).collect(),
         |server, route| {
             server.routes.insert(parse_name(route)?);
@@ -57,7 +57,7 @@ pub const FIELDS: [Field<ServerSpec>; 15] = [
     .removal(Removal {
         flag: "no-route",
         value_name: "ROUTE",
-        help: "Take the server out of this route; can be repeated",
+        help: "Remove the server from this route; can be repeated",
         check: check_name,
         key: |route| route,
         remove: |server, route| {
@@ -70,7 +70,7 @@ pub const FIELDS: [Field<ServerSpec>; 15] = [
         "on",
         "NODE",
         Kind::Text,
-        "The node that runs on the server's host; that node also checks the service locally",
+        "The node on the server's host; it also checks the service locally",
         |server| values(server.node.as_deref()),
         |server, text| set_text(&mut server.node, text),
     )
@@ -79,7 +79,7 @@ pub const FIELDS: [Field<ServerSpec>; 15] = [
         "local",
         "HOST:PORT",
         Kind::Text,
-        "The address for that local check [default: 127.0.0.1 and the port of --address]",
+        "The address for the node's local check [default: 127.0.0.1 and the port of --address]",
         |server| values(server.local.as_deref()),
         |server, text| set_text(&mut server.local, text),
     )
@@ -88,7 +88,7 @@ pub const FIELDS: [Field<ServerSpec>; 15] = [
         "name",
         "HOST",
         Kind::Text,
-        "The name expected in the server's certificate, and sent as HTTP Host [default: the host of --address]",
+        "The name to expect in the certificate and to send as the HTTP Host [default: the host of --address]",
         |server| values(server.probe.name.as_deref()),
         |server, text| set_text(&mut server.probe.name, host_name(text)?),
     ),
@@ -96,7 +96,7 @@ pub const FIELDS: [Field<ServerSpec>; 15] = [
         "alpn",
         "PROTOCOL",
         Kind::Text,
-        "The application protocol to ask for over tls or quic [default: h3 over quic]",
+        "The ALPN protocol to request over tls or quic [default: h3 over quic]",
         |server| values(server.probe.alpn.as_deref()),
         |server, text| set_text(&mut server.probe.alpn, text),
     ),
@@ -112,7 +112,7 @@ pub const FIELDS: [Field<ServerSpec>; 15] = [
         "status",
         "STATUS",
         Kind::Text,
-        "The HTTP status that means that the server is healthy [default: any below 400]",
+        "The HTTP status that a healthy server returns [default: any below 400]",
         |server| Vec::from_iter(server.probe.status.map(|status| status.to_string())),
         set_status,
     ),
@@ -128,7 +128,7 @@ pub const FIELDS: [Field<ServerSpec>; 15] = [
         "checker",
         "",
         Kind::Switch,
-        "Make the server's node a checker: it probes from your customers' point of view, so a server that it cannot \
+        "Make the server's node a checker; it probes from your customers' point of view, so a server that it cannot \
          reach counts as blocked",
         |server| values(server.checker.then_some("")),
         |server, _| {

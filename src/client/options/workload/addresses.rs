@@ -22,8 +22,8 @@ pub(super) const OPTIONS: &[Entry] = &[
         "port",
         "PORT",
         Kind::Text,
-        "The port on 127.0.0.1 that the program listens on, inside its container if it has one; --url, --from and \
-         --health use it",
+        "The port that the program listens on at 127.0.0.1, inside its container if it has one. Used by --url, --from \
+         and --health",
         |spec| one(spec.port),
         |spec, text| put(&mut spec.port, port(text)),
     )
@@ -41,9 +41,9 @@ pub(super) const OPTIONS: &[Entry] = &[
         "url",
         "URL",
         Kind::List,
-        "An address such as <https://shop.example.org> on every ingress node, in the place of the workload's other \
-         URLs; can be repeated. With https, requests without TLS are redirected. If it ends in #service=NAME or \
-         #port=PORT, its requests go to that service or port of the containers",
+        "Serve the workload at this URL on every ingress node, such as <https://shop.example.org>; can be repeated, \
+         and replaces the previous URLs. With https, plain HTTP requests are redirected. Append #service=NAME or \
+         #port=PORT to route requests to a specific service or container port",
         |_| Vec::new(),
         |_, text| check_url(text),
     )
@@ -52,9 +52,9 @@ pub(super) const OPTIONS: &[Entry] = &[
             "url",
             KeyKind::Words,
             "https://shop.example.org",
-            "The address of the workload on every ingress node, or a list of them. One that ends in #service=NAME or \
-             #port=PORT leads to that service or port.",
-            "a node that was added gets the address when the file is applied again",
+            "The URL of the workload on every ingress node, or a list of URLs. Append #service=NAME or #port=PORT to \
+             route requests to a specific service or port.",
+            "a new node gets the URL when the file is applied again",
         )
         .read(|text| Ok(text.split_whitespace().map(|url| url.trim_matches(['\'', '"', ',']).to_owned()).collect())),
     ),
@@ -62,10 +62,10 @@ pub(super) const OPTIONS: &[Entry] = &[
         "from",
         "NODE=ADDRESS",
         Kind::List,
-        "A node that accepts connections for the workload, and the address that it listens on; can be repeated. With a \
-         URL such as <https://example.org/shop>, the node is an HTTP ingress, as configured under [http] in its \
-         postroad.toml; the URL may end in #service=NAME, #port=PORT, #hsts or #redirect=URL. The addresses given for \
-         a node replace all that it had",
+        "A node that accepts connections for the workload, and its listen address; can be repeated, and replaces all \
+         previous addresses of that node. With a URL such as <https://example.org/shop>, the node acts as an HTTP \
+         ingress, as configured under [http] in its postroad.toml. The URL can end in #service=NAME, #port=PORT, \
+         #hsts or #redirect=URL",
         |spec| spec.from.iter().map(|(node, addresses)| format!("{node}={addresses}")).collect(),
         add,
     )
@@ -89,8 +89,8 @@ pub(super) const OPTIONS: &[Entry] = &[
             join: |node, addresses| format!("{node}={}", addresses.trim()),
         }),
         "#ams-1 = \"127.0.0.1:9000\"\n",
-        "The nodes that accept connections for the workload, each with the address that it listens on, or with HTTP \
-         URLs separated by spaces.",
+        "The nodes that accept connections for the workload, each with its listen address or with a space-separated \
+         list of HTTP URLs.",
         "each of these nodes forwards its connections to wherever the workload runs",
     ))
     .parameter("from", ParameterKind::List, "Where clients reach the workload, each as NODE=ADDRESS or NODE=URL"),

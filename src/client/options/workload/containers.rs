@@ -24,8 +24,8 @@ pub(super) const OPTIONS: &[Entry] = &[
         "image",
         "IMAGE",
         Kind::Text,
-        "Run a container from this image. The image is pinned by its digest now, so a later change of the tag has no \
-         effect. In a Compose project it replaces the other versions of that image",
+        "Run a container from this image. The image is pinned to its current digest, so later changes to the tag have \
+         no effect. In a Compose project, it replaces other versions of the same image",
         |spec| {
             let image = spec.containers.as_ref().and_then(|containers| containers.images.values().next());
             one(image.filter(|_| is_single(spec)).map(|image| &image.reference))
@@ -39,15 +39,16 @@ pub(super) const OPTIONS: &[Entry] = &[
         "image",
         KeyKind::Text,
         "nginx:1.27",
-        "The image of a container, which runs instead of a program of the host.",
-        "the image is pinned by its digest whenever the file is applied",
+        "The container image to run instead of a program on the host.",
+        "the image is pinned to its digest whenever the file is applied",
     ))
     .parameter("image", ParameterKind::Text, "The image to run"),
     Entry::new(
         "compose",
         "FILE",
         Kind::Paths,
-        "Run the Compose project in this file; repeat it for override files. The Compose tool on this machine reads them",
+        "Run the Compose project in this file; repeat for override files. The files are read by Compose on this \
+         machine",
         |_| Vec::new(),
         |_, _| Ok(()),
     )
@@ -58,7 +59,7 @@ pub(super) const OPTIONS: &[Entry] = &[
             "compose",
             KeyKind::Words,
             "compose.yaml",
-            "The file of a Compose project, or a list of it and its override files, relative to this file.",
+            "The Compose file, or a list of Compose and override files, relative to this file.",
             "each replica runs all services of the project on one host",
         )
         .read(files),
@@ -68,8 +69,8 @@ pub(super) const OPTIONS: &[Entry] = &[
         "kind",
         "KIND",
         Kind::Choice(&KINDS),
-        "A `deployment` is a container whose update becomes ready beside it on the same host, and then gets the \
-         connections. A new deployment defaults to --mode available [default: container]",
+        "With `deployment`, an update starts a new container on the same host and switches connections to it once it \
+         is ready. A new deployment defaults to --mode available [default: container]",
         |spec| one((spec.kind() == Some(ContainerKind::Deployment)).then_some(KINDS[1])),
         |spec, text| {
             if is_single(spec)
@@ -87,16 +88,16 @@ pub(super) const OPTIONS: &[Entry] = &[
         "kind",
         KeyKind::Choice(&KINDS),
         "deployment",
-        "With image: a deployment's update becomes ready beside the old container, and its mode defaults to available. \
+        "With image: a deployment starts each update alongside the old container, and its mode defaults to available. \
          If unset, it is container.",
-        "an update without a gap needs two containers for a while",
+        "a zero-downtime update briefly needs two containers",
     ))
-    .parameter("kind", ParameterKind::Text, "container, or deployment for updates without a gap"),
+    .parameter("kind", ParameterKind::Text, "container, or deployment for zero-downtime updates"),
     Entry::new(
         "service",
         "SERVICE",
         Kind::Text,
-        "The service of a Compose project that listens on --port, and in which commands run [default: the only one]",
+        "The Compose service that listens on --port and that commands run in [default: the only service]",
         |spec| one(spec.containers.as_ref().and_then(|containers| filled(&containers.service))),
         |spec, text| {
             if let Some(containers) = &mut spec.containers {
@@ -112,8 +113,9 @@ pub(super) const OPTIONS: &[Entry] = &[
             "service",
             KeyKind::Text,
             "web",
-            "With compose: the service that listens on port, and in which commands run. If unset, it is the only one.",
-            "each service has ports of its own",
+            "With compose: the service that listens on port and that commands run in. If unset, it is the only \
+             service.",
+            "each service has its own ports",
         )
         .read(trimmed),
     )
@@ -122,8 +124,8 @@ pub(super) const OPTIONS: &[Entry] = &[
         "link",
         "NAME[=ALIAS][:PORT]",
         Kind::List,
-        "A link or a workload that the containers reach by this name or by its alias, on its own port unless you \
-         give another; can be repeated",
+        "Make a link or workload reachable from the containers by its name or an alias, on its own port unless you \
+         specify another; can be repeated",
         links,
         |spec, text| {
             let (name, alias, port) = link(text)?;
@@ -140,7 +142,7 @@ pub(super) const OPTIONS: &[Entry] = &[
     .removal(Removal {
         flag: "no-link",
         value_name: "NAME",
-        help: "Take this link away from the containers; can be repeated",
+        help: "Remove this link from the containers; can be repeated",
         check: |name| link_name(name).map(drop),
         key: |link| link.split_once(['=', ':']).map_or(link, |(name, _)| name),
         remove: |spec, name| {
@@ -156,7 +158,7 @@ pub(super) const OPTIONS: &[Entry] = &[
             KeyKind::Items,
             "db, api:8081",
             "The links and workloads that the containers reach by name, each as NAME[=ALIAS][:PORT].",
-            "such a name is the same on every host",
+            "these names work the same on every host",
         )
         .read(|text| Ok(items(text))),
     )
@@ -165,7 +167,7 @@ pub(super) const OPTIONS: &[Entry] = &[
         "host",
         "NODE",
         Kind::Text,
-        "The node whose engine has the image, or runs what is adopted [default: whichever node of --on has it]",
+        "The node that has the image, or that runs the container to adopt [default: any --on node that has it]",
         |_| Vec::new(),
         |_, _| Ok(()),
     )
@@ -175,8 +177,8 @@ pub(super) const OPTIONS: &[Entry] = &[
             "host",
             KeyKind::Text,
             "web-1",
-            "The node whose engine has the images. If unset, it is whichever node in the list has them.",
-            "hosts can have different images under one name",
+            "The node whose container engine has the images. If unset, it is any listed node that has them.",
+            "different hosts can have different images with the same name",
         )
         .read(|text| trimmed(&text.to_ascii_lowercase())),
     )
@@ -185,8 +187,8 @@ pub(super) const OPTIONS: &[Entry] = &[
         "tie",
         "on|off",
         Kind::Choice(&["on", "off"]),
-        "Whether the kernel ends the containers when their keeper is killed. `off` lets a debugger attach to them, and \
-         weakens strict mode [default: on]",
+        "Whether the kernel kills the containers if their keeper (a watchdog process) is killed. `off` lets a \
+         debugger attach to them, but weakens strict mode [default: on]",
         |spec| one(is_untied(spec).then_some("off")),
         |spec, text| {
             if let Some(containers) = &mut spec.containers {
@@ -203,15 +205,15 @@ pub(super) const OPTIONS: &[Entry] = &[
         "tie",
         KeyKind::Boolean,
         "false",
-        "Whether the kernel ends the containers when their keeper is killed. If unset, it does.",
-        "the tie keeps debuggers off a container's first process",
+        "Whether the kernel kills the containers if their keeper (a watchdog process) is killed. If unset, it does.",
+        "the tie prevents debuggers from attaching to a container's first process",
     )),
     Entry::new(
         "loopback",
         "on|off",
         Kind::Choice(&["on", "off", ""]),
-        "Whether connections reach the containers from 127.0.0.1, which many programs trust [default: off; on for a \
-         workload from before format level 4]",
+        "Whether connections to the containers appear to come from 127.0.0.1, which many programs trust \
+         [default: off, or on for a workload created before format level 4]",
         |spec| one(spec.loopback.map(|is_on| if is_on { "on" } else { "off" })),
         |spec, text| {
             spec.loopback = if text.is_empty() { None } else { Some(text == "on") };
@@ -225,9 +227,9 @@ pub(super) const OPTIONS: &[Entry] = &[
         "loopback",
         KeyKind::Boolean,
         "true",
-        "Whether connections reach the containers from 127.0.0.1. If unset, they do only for a workload from before \
-         format level 4.",
-        "many programs grant more to that address than to a visitor",
+        "Whether connections to the containers appear to come from 127.0.0.1. If unset, they do only for a workload \
+         created before format level 4.",
+        "many programs trust that address more than a remote client",
     )),
 ];
 

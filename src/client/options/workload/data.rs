@@ -21,8 +21,8 @@ pub(super) const OPTIONS: &[Entry] = &[
         "data-in",
         "DIR",
         Kind::List,
-        "A directory in which the program keeps data; can be repeated. The workload runs only where that data is, and \
-         a second node of --on gets copies of it",
+        "A directory in which the program stores data; can be repeated. The workload only runs on the node that has \
+         the data, and a second --on node receives copies of it",
         |spec| spec.data.directories.clone(),
         |spec, text| {
             let directory = directory(text)?;
@@ -36,7 +36,7 @@ pub(super) const OPTIONS: &[Entry] = &[
     .removal(Removal {
         flag: "no-data-in",
         value_name: "DIR",
-        help: "No longer treat this directory as data; its files stay. Can be repeated",
+        help: "Stop treating this directory as data, without deleting its files; can be repeated",
         check: |text| directory(text).map(drop),
         key: |directory| directory,
         remove: take_off,
@@ -48,7 +48,7 @@ pub(super) const OPTIONS: &[Entry] = &[
             "data_in",
             KeyKind::Words,
             "/srv/api/data",
-            "The directories in which a program of the host keeps data, quoted as in a shell or given as a list.",
+            "The directories in which a host program stores data, as a shell-quoted string or a list.",
             "the workload runs only where its data is, and a second node gets copies of it",
         )
         .read(words),
@@ -57,7 +57,7 @@ pub(super) const OPTIONS: &[Entry] = &[
         "copy-every",
         "SECONDS",
         Kind::Text,
-        "How often the standby gets a copy of the data [default: 300]",
+        "How often to copy the data to the standby [default: 300]",
         |spec| one(spec.data.copy_every_seconds),
         |spec, text| put(&mut spec.data.copy_every_seconds, number_unless(COPY_EVERY_SECONDS, text)),
     )
@@ -66,14 +66,15 @@ pub(super) const OPTIONS: &[Entry] = &[
         "copy_every_seconds",
         KeyKind::Number(COPY_EVERY_SECONDS_MIN, COPY_EVERY_SECONDS_MAX),
         "60",
-        "How often the standby gets a copy of the data. If unset, it is 300.",
+        "How often to copy the data to the standby. If unset, it is 300.",
         "a promotion loses what was written since the last copy",
     )),
     Entry::new(
         "max-pause",
         "SECONDS",
         Kind::Text,
-        "For how long at most a copy pauses the workload, such as 0.5; a copy that needs longer is given up [default: 1]",
+        "The maximum time that a copy may pause the workload, such as 0.5. A copy that needs longer is aborted \
+         [default: 1]",
         |spec| one(spec.data.max_pause_ms.map(|ms| seconds(ms.into()))),
         |spec, text| put(&mut spec.data.max_pause_ms, pause(text)),
     )
@@ -82,15 +83,15 @@ pub(super) const OPTIONS: &[Entry] = &[
         "max_pause_seconds",
         KeyKind::TextOrNumber,
         "0.5",
-        "For how many seconds at most a copy pauses the workload. If unset, it is 1.",
-        "requests wait during the pause, and a copy that needs a longer one is given up",
+        "The maximum number of seconds that a copy may pause the workload. If unset, it is 1.",
+        "requests wait during the pause, and a copy that needs a longer pause is aborted",
     )),
     Entry::new(
         "keep-earlier",
         "SECONDS",
         Kind::Text,
-        "The ages of the earlier copies that the standby keeps, with commas between them. With none, it does not even \
-         hold the last copy before a deletion [default: 3600,86400]",
+        "The ages of the earlier copies to keep on the standby, separated by commas. With none, the standby does not \
+         even hold the last copy before a deletion [default: 3600,86400]",
         |spec| one(spec.keep_earlier_seconds.as_deref().map(written_ages)),
         |spec, text| put(&mut spec.keep_earlier_seconds, ages(text)),
     )
@@ -99,15 +100,15 @@ pub(super) const OPTIONS: &[Entry] = &[
         "keep_earlier_seconds",
         KeyKind::TextOrNumber,
         "600,3600,86400",
-        "The ages of the earlier copies that the standby keeps, as one text with commas between them, or none. If \
-         unset, it is 3600,86400.",
-        "workload restore can return to each of them, and each takes the room of what has changed since",
+        "The ages of the earlier copies to keep on the standby, as a comma-separated string, or none. If unset, it is \
+         3600,86400.",
+        "each is a restore point for workload restore, and uses disk space for what has changed since",
     )),
     Entry::new(
         "promote-after",
         "SECONDS",
         Kind::Text,
-        "Promote the standby without asking once the owner of the data has been silent for this long; needs \
+        "Promote the standby automatically after the owner of the data has been unreachable for this long. Requires \
          --max-loss [default: never]",
         |spec| one(spec.data.promote_after_seconds),
         |spec, text| put(&mut spec.data.promote_after_seconds, number(text)),
@@ -117,15 +118,15 @@ pub(super) const OPTIONS: &[Entry] = &[
         "promote_after_seconds",
         KeyKind::Number(PROMOTE_AFTER_SECONDS_MIN, u32::MAX),
         "600",
-        "After how many seconds of its owner's silence the standby is promoted without asking. It needs \
-         max_loss_seconds. If unset, only you promote it.",
+        "The number of seconds that the owner must be unreachable before the standby is promoted automatically. \
+         Requires max_loss_seconds. If unset, promotion is manual.",
         "a promotion loses data, so this should be longer than a reboot",
     )),
     Entry::new(
         "max-loss",
         "SECONDS",
         Kind::Text,
-        "With --promote-after: promote only a copy that was taken at most this long before the lost owner's lease ended",
+        "With --promote-after, only promote a copy taken at most this long before the lost owner's lease expired",
         |spec| one(spec.data.max_loss_seconds),
         |spec, text| put(&mut spec.data.max_loss_seconds, number(text)),
     )
@@ -134,8 +135,8 @@ pub(super) const OPTIONS: &[Entry] = &[
         "max_loss_seconds",
         KeyKind::Number(1, u32::MAX),
         "900",
-        "How many seconds of writes an automatic promotion may lose. It needs promote_after_seconds.",
-        "with an older copy, the workload waits for its owner or for you",
+        "How many seconds of writes an automatic promotion may lose. Requires promote_after_seconds.",
+        "if the copy is older, the workload waits for its owner or for a manual promotion",
     )),
 ];
 

@@ -17,9 +17,9 @@ pub(super) const OPTIONS: &[Entry] = &[
         "health",
         "PATH",
         Kind::Text,
-        "Check a replica's health by a GET of this path on --port, which must answer with a status from 200 to 399. The \
-         request names the host and protocol of the workload's address, or those of a URL that you give instead. An \
-         empty value removes the health check of any kind, with its timing",
+        "Check health with an HTTP GET of this path on --port, which must return a status from 200 to 399. The \
+         request uses the host and protocol of the workload's address, unless you pass a full URL. An empty value \
+         removes any kind of health check and its timing settings",
         |spec| one(spec.health.as_ref()),
         |spec, text| put(&mut spec.health, Ok(filled(text))),
     )
@@ -30,8 +30,8 @@ pub(super) const OPTIONS: &[Entry] = &[
             "health",
             KeyKind::Text,
             "/healthz",
-            "An HTTP path on that port, or a URL whose host and protocol the request is to name. A healthy replica \
-             answers it with a status from 200 to 399.",
+            "An HTTP path to request on that port, or a full URL to set the request's host and protocol. A healthy \
+             replica returns a status from 200 to 399.",
             "a program that hangs still accepts connections",
         )
         .read(trimmed),
@@ -40,7 +40,7 @@ pub(super) const OPTIONS: &[Entry] = &[
         "health-tcp",
         "",
         Kind::Switch,
-        "Check a replica's health by a connection to --port",
+        "Check health by opening a TCP connection to --port",
         |spec| one(check(spec).tcp.then_some("")),
         |spec, _| put(&mut check_mut(spec).tcp, Ok(true)),
     )
@@ -49,14 +49,14 @@ pub(super) const OPTIONS: &[Entry] = &[
         "health_tcp",
         KeyKind::Boolean,
         "true",
-        "Whether the health check is a connection to that port, instead of an HTTP request.",
+        "Whether to check health with a TCP connection to that port instead of an HTTP request.",
         "not every program speaks HTTP",
     )),
     Entry::new(
         "health-command",
         "COMMAND",
         Kind::Text,
-        "Check a replica's health by this command, which must exit with status 0. Give its absolute path",
+        "Check health by running this command, which must exit with status 0. Use an absolute path",
         |spec| one(check(spec).command.as_deref().map(quoted)),
         |spec, text| put(&mut check_mut(spec).command, filled(text).as_deref().map(command).transpose()),
     )
@@ -66,9 +66,9 @@ pub(super) const OPTIONS: &[Entry] = &[
             "health_command",
             KeyKind::Words,
             "/usr/bin/redis-cli -e ping",
-            "A health check by a command, which must exit with status 0. Write it like run, and set only one kind of \
-             check.",
-            "a program's own client knows best whether the program works",
+            "A health check command, which must exit with status 0. It has the same syntax as run. Set only one kind \
+             of check.",
+            "a program's own client is the most reliable test of whether it works",
         )
         .read(|text| command(text).map(|_| vec![text.to_owned()])),
     ),
@@ -76,7 +76,7 @@ pub(super) const OPTIONS: &[Entry] = &[
         "health-interval",
         "SECONDS",
         Kind::Text,
-        "The seconds between two checks of a healthy replica [default: 30]",
+        "The interval between checks of a healthy replica [default: 30]",
         |spec| one(check(spec).interval_seconds),
         |spec, text| put(&mut check_mut(spec).interval_seconds, number(text)),
     )
@@ -84,14 +84,14 @@ pub(super) const OPTIONS: &[Entry] = &[
         "health_interval_seconds",
         KeyKind::Number(1, PERIOD_SECONDS_MAX),
         "10",
-        "The seconds between two checks of a healthy replica. If unset, it is 30.",
+        "The interval between checks of a healthy replica, in seconds. If unset, it is 30.",
         "an unhealthy replica keeps getting requests until it is checked",
     )),
     Entry::new(
         "health-timeout",
         "SECONDS",
         Kind::Text,
-        "The seconds after which a check has failed [default: 2]",
+        "The timeout for each check [default: 2]",
         |spec| one(check(spec).timeout_seconds),
         |spec, text| put(&mut check_mut(spec).timeout_seconds, number(text)),
     )
@@ -99,14 +99,14 @@ pub(super) const OPTIONS: &[Entry] = &[
         "health_timeout_seconds",
         KeyKind::Number(1, TIMEOUT_SECONDS_MAX),
         "5",
-        "The seconds after which a check has failed. If unset, it is 2.",
-        "a program that hangs never answers",
+        "The timeout for each check, in seconds. If unset, it is 2.",
+        "a program that hangs never responds",
     )),
     Entry::new(
         "health-threshold",
         "COUNT",
         Kind::Text,
-        "How many checks must fail in a row until the replica is restarted [default: 2]",
+        "The number of consecutive failed checks before the replica is restarted [default: 2]",
         |spec| one(check(spec).threshold),
         |spec, text| put(&mut check_mut(spec).threshold, number(text)),
     )
@@ -114,14 +114,14 @@ pub(super) const OPTIONS: &[Entry] = &[
         "health_threshold",
         KeyKind::Number(1, THRESHOLD_MAX),
         "3",
-        "How many checks must fail in a row until the replica is restarted. If unset, it is 2.",
-        "one slow answer should not restart a replica",
+        "The number of consecutive failed checks before the replica is restarted. If unset, it is 2.",
+        "one slow response should not restart a replica",
     )),
     Entry::new(
         "health-start-period",
         "SECONDS",
         Kind::Text,
-        "How many seconds a new replica has to pass its first check [default: 120]",
+        "How long a new replica has to pass its first check [default: 120]",
         |spec| one(check(spec).start_period_seconds),
         |spec, text| put(&mut check_mut(spec).start_period_seconds, number(text)),
     )
@@ -130,13 +130,13 @@ pub(super) const OPTIONS: &[Entry] = &[
         KeyKind::Number(1, PERIOD_SECONDS_MAX),
         "300",
         "How many seconds a new replica has to pass its first check. If unset, it is 120.",
-        "a revision that hangs from its start is rolled back after this time",
+        "a revision that hangs at startup is rolled back after this time",
     )),
     Entry::new(
         "prove-after",
         "SECONDS",
         Kind::Text,
-        "How many seconds the first replica of a new revision must stay healthy before the others follow [default: 60]",
+        "How long the first replica of a new revision must stay healthy before the rollout continues [default: 60]",
         |spec| one(spec.prove_after_seconds),
         |spec, text| put(&mut spec.prove_after_seconds, number_unless(PROVE_AFTER_SECONDS, text)),
     )
@@ -147,16 +147,16 @@ pub(super) const OPTIONS: &[Entry] = &[
         "prove_after_seconds",
         KeyKind::Number(0, PROVE_AFTER_SECONDS_MAX),
         "120",
-        "How many seconds the first replica of a new revision must stay healthy before the others follow. If unset, it \
-         is 60.",
+        "How many seconds the first replica of a new revision must stay healthy before the rollout continues. If \
+         unset, it is 60.",
         "a revision that fails within this time reaches only one replica",
     )),
     Entry::new(
         "before-rollout",
         "COMMAND",
         Kind::Text,
-        "Run this command once with each new revision before any replica gets it, as a migration needs. If it fails, \
-         the rollout fails. An empty value removes it",
+        "Run this command, such as a database migration, once with each new revision before any replica is updated. \
+         If it fails, the rollout fails. An empty value removes it",
         |spec| one(before_rollout(spec)),
         |spec, text| put(&mut spec.before_rollout, words(text)),
     )
@@ -166,8 +166,9 @@ pub(super) const OPTIONS: &[Entry] = &[
             "before_rollout",
             KeyKind::Words,
             "/srv/api migrate",
-            "A command that runs once with each new revision before any replica gets it. Write it like run.",
-            "a database needs its migration before the new version starts",
+            "A command to run once with each new revision before any replica is updated. It has the same syntax as \
+             run.",
+            "a database must be migrated before the new version starts",
         )
         .read(|text| words(text).map(|_| vec![text.to_owned()])),
     ),

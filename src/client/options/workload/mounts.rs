@@ -13,8 +13,9 @@ pub(super) const OPTIONS: &[Entry] = &[Entry::new(
     "mount",
     "NAME=KIND",
     Kind::List,
-    "Declare what a mount holds, by its volume or path: `data` is copied to a standby, `config` is stored with \
-     the definition, `scratch` is new for each replica, and `host` is provided by you on each host; can be repeated",
+    "Set the kind of a mount, identified by its volume or path; can be repeated. `data` is copied to a standby, \
+     `config` is stored with the definition, `scratch` is created anew for each replica, and `host` must be provided \
+     on each host",
     |spec| {
         let kinds = spec.containers.iter().flat_map(|containers| &containers.mount_kinds);
         kinds.map(|(word, kind)| format!("{word}={}", kind.as_str())).collect()
@@ -40,12 +41,12 @@ pub(super) const OPTIONS: &[Entry] = &[Entry::new(
         "mount",
         KeyKind::Items,
         "cache=scratch, /mnt/media=host",
-        "What the mounts of the containers hold, by their volumes or paths: data, config, scratch or host.",
+        "The kinds of the containers' mounts, by volume or path: data, config, scratch or host.",
         "a workload runs only where its data is",
     )
     .read(|text| Ok(items(text))),
 )
-.parameter("mounts", ParameterKind::List, "What mounts hold, each as NAME=data, config, scratch or host")];
+.parameter("mounts", ParameterKind::List, "The kinds of mounts, each as NAME=data, config, scratch or host")];
 
 /// Parses `MOUNT=KIND`. An empty kind removes the mount's declaration.
 fn declaration(text: &str) -> Result<(&str, Option<MountKind>), String> {

@@ -28,8 +28,8 @@ pub(super) const OPTIONS: &[Entry] = &[
         "failover",
         "SPEED",
         Kind::Choice(&SPEEDS),
-        "How soon another node takes over the only replica: after 8, 15 or 40 s. With faster failover, a shorter \
-         network outage is enough to stop the replica [default: fast, or slow with data]",
+        "The failover time of a single replica: 8 s (fast), 15 s (normal) or 40 s (slow). The faster the failover, \
+         the shorter the network outage that stops the replica [default: fast, or slow with data]",
         // Always export the flag for a workload with a standby, where the default is `slow`.
         |spec| one((spec.failover != FailoverSpeed::default() || has_standby(spec)).then_some(spec.failover.as_str())),
         |spec, text| put(&mut spec.failover, speed(text)),
@@ -40,15 +40,15 @@ pub(super) const OPTIONS: &[Entry] = &[
         "failover",
         KeyKind::Choice(&SPEEDS),
         "slow",
-        "How soon another node takes over the only replica: after 8, 15 or 40 s. If unset, it is fast, or slow for a \
-         workload with data.",
+        "The failover time of a single replica: 8 s (fast), 15 s (normal) or 40 s (slow). If unset, it is fast, or \
+         slow for a workload with data.",
         "with faster failover, a shorter network outage is enough to stop the replica",
     )),
     Entry::new(
         "replicas",
         "COUNT",
         Kind::Text,
-        "How many replicas run at a time, each on a different node [default: 1, in strict mode]",
+        "The number of replicas, each on a different node [default: 1, in strict mode]",
         |spec| unless(DEFAULT.replicas, spec.policy.replicas),
         // An empty value means zero replicas, which the cluster rejects.
         |spec, text| put(&mut spec.policy.replicas, positive(text).map(Option::unwrap_or_default)),
@@ -61,20 +61,19 @@ pub(super) const OPTIONS: &[Entry] = &[
             "replicas",
             KeyKind::Number(1, REPLICAS_MAX),
             "3",
-            "How many replicas run at a time, each on a different node. If unset, there is one, in the mode given \
-             below.",
-            "the failure of one node then costs only one replica",
+            "The number of replicas, each on a different node. If unset, there is one replica, in the mode set below.",
+            "a node failure then takes down only one replica",
         )
         .alias("copies"),
     )
-    .parameter("replicas", ParameterKind::Number, "How many replicas run, each on another node"),
+    .parameter("replicas", ParameterKind::Number, "The number of replicas, each on a different node"),
     Entry::new(
         "mode",
         "MODE",
         Kind::Choice(&MODES),
-        "For a single replica. `strict` never runs two at once, so the workload is down briefly when it moves. \
-         `available` starts the new replica before the old one stops, and two may run while a node is cut off \
-         [default: strict]",
+        "The mode of a single replica. `strict` never runs two replicas at the same time, so a move causes brief \
+         downtime. `available` starts the new replica before it stops the old one, and both may run while a node is \
+         cut off [default: strict]",
         |spec| one(mode(spec)),
         |spec, text| put(&mut spec.policy.available_mode, Ok(text == MODES[1])),
     )
@@ -84,20 +83,20 @@ pub(super) const OPTIONS: &[Entry] = &[
         "mode",
         KeyKind::Choice(&MODES),
         "available",
-        "For a single replica: strict never runs two at once, and available starts the new replica before the old one \
-         stops. If unset, it is strict.",
-        "a web server may run twice for a moment, and most programs that write may not",
+        "The mode of a single replica: strict never runs two replicas at the same time, and available starts the new \
+         replica before it stops the old one. If unset, it is strict.",
+        "a web server can briefly run twice, but most programs that write data cannot",
     ))
     .parameter(
         "availableMode",
         ParameterKind::Boolean(MODES[0], MODES[1]),
-        "Whether a single replica may overlap with the next",
+        "Whether a single replica may overlap with its replacement",
     ),
     Entry::new(
         "unordered",
         "SWITCH",
         Kind::Choice(&["on", "off", ""]),
-        "Whether a new replica goes to the node of --on that has the most room, and not to the first [default: off]",
+        "Place a new replica on the --on node with the most free capacity instead of the first [default: off]",
         |spec| one(spec.unordered.then_some("on")),
         |spec, text| put(&mut spec.unordered, Ok(text == "on")),
     )
@@ -107,15 +106,16 @@ pub(super) const OPTIONS: &[Entry] = &[
         "unordered",
         KeyKind::Boolean,
         "true",
-        "Whether a new replica goes to the listed node that has the most room. If unset, it goes to the first.",
-        "workloads with the same list would all run on its first node",
+        "Whether to place a new replica on the listed node with the most free capacity. If unset, the first node is \
+         used.",
+        "workloads with the same list would otherwise all run on its first node",
     )),
     Entry::new(
         "failback",
         "SECONDS",
         Kind::Text,
-        "Move back to a node that is earlier in --on, once that node has been healthy for this many seconds [default: \
-         never]",
+        "Move back to a preferred node (one that is earlier in --on) after it has been healthy for this long \
+         [default: never]",
         |spec| one(spec.policy.failback_delay_seconds),
         |spec, text| put(&mut spec.policy.failback_delay_seconds, number(text)),
     )
@@ -124,21 +124,21 @@ pub(super) const OPTIONS: &[Entry] = &[
         "failback_seconds",
         KeyKind::Number(0, FAILBACK_SECONDS_MAX),
         "300",
-        "How many seconds a node that is earlier in the list must be healthy before the workload moves back to it. If \
-         unset, the workload never moves back.",
+        "How many seconds a preferred node (one that is earlier in the list) must be healthy before the workload \
+         moves back to it. If unset, the workload never moves back.",
         "moving back briefly interrupts a workload that has only one replica",
     ))
     .parameter(
         "failbackDelaySeconds",
         ParameterKind::Number,
-        "How long that node must be healthy first; by default 300",
+        "How long the preferred node must be healthy before a failback; the default is 300",
     ),
     Entry::new(
         "replace-after",
         "SECONDS",
         Kind::Text,
-        "In available mode or with several replicas: how many seconds a node may be unreachable before its replica is \
-         replaced [default: 15]",
+        "How long a node may be unreachable before its replica is replaced. Applies in available mode or with several \
+         replicas [default: 15]",
         |spec| unless(DEFAULT.replace_after_seconds, spec.policy.replace_after_seconds),
         |spec, text| put(&mut spec.policy.replace_after_seconds, number_or(DEFAULT.replace_after_seconds, text)),
     )
@@ -151,20 +151,20 @@ pub(super) const OPTIONS: &[Entry] = &[
             "15",
             "In available mode or with several replicas: how many seconds a node may be unreachable before its replica \
              is replaced. If unset, it is 15.",
-            "a node that only restarts should keep its replica",
+            "a node that is only restarting should keep its replica",
         )
         .alias("grace_seconds"),
     )
     .parameter(
         "replacementGraceSeconds",
         ParameterKind::Number,
-        "How long a node may be unreachable, without a lease",
+        "For a workload without a lease: how long a node may be unreachable before its replica is replaced",
     ),
     Entry::new(
         "max-unavailable",
         "COUNT",
         Kind::Text,
-        "With several replicas: how many may be out of service at once during a change [default: 1]",
+        "With several replicas, how many may be unavailable at the same time during a change [default: 1]",
         |spec| unless(DEFAULT.max_unavailable, spec.policy.max_unavailable),
         |spec, text| put(&mut spec.policy.max_unavailable, number_or(DEFAULT.max_unavailable, text)),
     )
@@ -173,15 +173,15 @@ pub(super) const OPTIONS: &[Entry] = &[
         "max_unavailable",
         KeyKind::Number(1, REPLICAS_MAX),
         "1",
-        "With several replicas: how many may be out of service at once during a change. If unset, it is 1.",
+        "With several replicas, how many may be unavailable at the same time during a change. If unset, it is 1.",
         "the remaining replicas must carry the load",
     ))
-    .parameter("maxUnavailable", ParameterKind::Number, "How many replicas an update may take out at once"),
+    .parameter("maxUnavailable", ParameterKind::Number, "How many replicas may be unavailable during an update"),
     Entry::new(
         "surge",
         "COUNT",
         Kind::Text,
-        "With several replicas: how many extra replicas a change may start on free nodes before it stops old ones \
+        "With several replicas, how many extra replicas a change may start on free nodes before it stops old ones \
          [default: 0]",
         |spec| unless(DEFAULT.max_surge, spec.policy.max_surge),
         |spec, text| put(&mut spec.policy.max_surge, number_or(DEFAULT.max_surge, text)),
@@ -191,7 +191,7 @@ pub(super) const OPTIONS: &[Entry] = &[
         "max_surge",
         KeyKind::Number(0, REPLICAS_MAX),
         "1",
-        "With several replicas: how many extra replicas a change may start before it stops old ones. If unset, it is \
+        "With several replicas, how many extra replicas a change may start before it stops old ones. If unset, it is \
          0.",
         "extra replicas need free nodes",
     ))
@@ -200,7 +200,7 @@ pub(super) const OPTIONS: &[Entry] = &[
         "drain",
         "SECONDS",
         Kind::Text,
-        "For how many seconds at most a planned stop waits for a replica's open connections [default: 5]",
+        "The maximum time that a planned stop waits for a replica's open connections to finish [default: 5]",
         |spec| unless(DEFAULT.drain_seconds, spec.policy.drain_seconds),
         |spec, text| put(&mut spec.policy.drain_seconds, number_or(DEFAULT.drain_seconds, text)),
     )
@@ -209,7 +209,8 @@ pub(super) const OPTIONS: &[Entry] = &[
         "drain_seconds",
         KeyKind::Number(0, DRAIN_SECONDS_MAX),
         "5",
-        "For how many seconds at most a planned stop waits for a replica's open connections. If unset, it is 5.",
+        "The maximum number of seconds that a planned stop waits for a replica's open connections to finish. If \
+         unset, it is 5.",
         "requests in progress can finish, while new connections go to other replicas",
     ))
     .parameter("drainSeconds", ParameterKind::Number, "How long a replica serves open connections before it stops"),

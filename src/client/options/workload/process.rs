@@ -18,8 +18,7 @@ pub(super) const OPTIONS: &[Entry] = &[
         "stop-timeout",
         "SECONDS",
         Kind::Text,
-        "How many seconds a replica has between its stop signal and SIGKILL when it is stopped, restarted or moved \
-         [default: 30]",
+        "The time between the stop signal and SIGKILL when a replica is stopped, restarted or moved [default: 30]",
         |spec| one(spec.stop_timeout_seconds),
         |spec, text| put(&mut spec.stop_timeout_seconds, number_unless(STOP_TIMEOUT_SECONDS, text)),
     )
@@ -27,7 +26,7 @@ pub(super) const OPTIONS: &[Entry] = &[
         "stop_timeout_seconds",
         KeyKind::Number(1, STOP_TIMEOUT_SECONDS_MAX),
         "60",
-        "How many seconds a replica has between its stop signal and SIGKILL when it is stopped, restarted or moved. If \
+        "The number of seconds between the stop signal and SIGKILL when a replica is stopped, restarted or moved. If \
          unset, it is 30.",
         "a database needs time to save its data, but in strict mode the next replica waits that long",
     )),
@@ -35,7 +34,7 @@ pub(super) const OPTIONS: &[Entry] = &[
         "user",
         "USER",
         Kind::Text,
-        "The user that runs each replica, by name or number [default: the node's user]",
+        "The user to run each replica as, by name or uid [default: the node's user]",
         |spec| one(spec.process.user.as_ref()),
         |spec, text| put(&mut spec.process.user, Ok(filled(text))),
     )
@@ -46,8 +45,8 @@ pub(super) const OPTIONS: &[Entry] = &[
             "user",
             KeyKind::TextOrNumber,
             "www-data",
-            "The user that runs each replica, by name or number. If unset, it is the node's user.",
-            "a program that is broken into then has only that user's rights",
+            "The user to run each replica as, by name or uid. If unset, it is the node's user.",
+            "a compromised program then has only that user's permissions",
         )
         .read(trimmed),
     ),
@@ -55,7 +54,7 @@ pub(super) const OPTIONS: &[Entry] = &[
         "group",
         "GROUP",
         Kind::Text,
-        "The group of each replica, by name or number [default: the user's primary group]",
+        "The group to run each replica as, by name or gid [default: the user's primary group]",
         |spec| one(spec.process.group.as_ref()),
         |spec, text| put(&mut spec.process.group, Ok(filled(text))),
     )
@@ -66,8 +65,8 @@ pub(super) const OPTIONS: &[Entry] = &[
             "group",
             KeyKind::TextOrNumber,
             "www-data",
-            "The group of each replica, by name or number. If unset, it is the user's primary group.",
-            "the group decides which shared files the program can use",
+            "The group to run each replica as, by name or gid. If unset, it is the user's primary group.",
+            "the group determines which shared files the program can access",
         )
         .read(trimmed),
     ),
@@ -75,7 +74,7 @@ pub(super) const OPTIONS: &[Entry] = &[
         "workdir",
         "DIR",
         Kind::Text,
-        "The working directory on each node, as an absolute path; '~' in quotes is the user's home [default: /]",
+        "The working directory on each node: an absolute path, or a quoted '~' for the user's home [default: /]",
         |spec| one(spec.process.workdir.as_ref()),
         |spec, text| put(&mut spec.process.workdir, Ok(filled(text))),
     )
@@ -95,8 +94,8 @@ pub(super) const OPTIONS: &[Entry] = &[
         "env-file",
         "FILE",
         Kind::Text,
-        "A file of variables on each node, which is read whenever a replica starts. With - before its path, the file \
-         may be missing",
+        "A file of environment variables on each node, read whenever a replica starts. Prefix the path with - to make \
+         the file optional",
         |spec| one(spec.process.env_file.as_ref()),
         |spec, text| put(&mut spec.process.env_file, Ok(filled(text))),
     )
@@ -107,8 +106,8 @@ pub(super) const OPTIONS: &[Entry] = &[
             "env_file",
             KeyKind::Text,
             "/etc/api.env",
-            "A file of variables on each node, which is read whenever a replica starts. With - before its path, the \
-             file may be missing.",
+            "A file of environment variables on each node, read whenever a replica starts. Prefix the path with - to \
+             make the file optional.",
             "its variables can differ from node to node",
         )
         .read(trimmed),
@@ -117,7 +116,7 @@ pub(super) const OPTIONS: &[Entry] = &[
         "stop-signal",
         "SIGNAL",
         Kind::Text,
-        "The signal that asks a replica to stop [default: TERM]",
+        "The signal to stop a replica with [default: TERM]",
         |spec| one(spec.process.stop_signal),
         // The default is not stored, so that passing it explicitly starts no rollout and works at format level 1.
         |spec, text| {
@@ -130,8 +129,8 @@ pub(super) const OPTIONS: &[Entry] = &[
         "stop_signal",
         KeyKind::Text,
         "QUIT",
-        "The signal that asks a replica to stop. If unset, it is TERM.",
-        "some programs finish their requests only on another signal",
+        "The signal to stop a replica with. If unset, it is TERM.",
+        "some programs need a different signal to shut down gracefully",
     )),
     Entry::new(
         "reload-signal",
@@ -153,8 +152,8 @@ pub(super) const OPTIONS: &[Entry] = &[
         "restart-delay",
         "SECONDS",
         Kind::Text,
-        "How many seconds a failed replica waits for its restart; the wait doubles with each failure in a row \
-         [default: no wait the first time, then 1]",
+        "The delay before a failed replica is restarted, which doubles with each consecutive failure [default: no \
+         delay the first time, then 1]",
         |spec| one(spec.restart.delay_seconds),
         |spec, text| put(&mut spec.restart.delay_seconds, number(text)),
     )
@@ -163,7 +162,7 @@ pub(super) const OPTIONS: &[Entry] = &[
         "restart_delay_seconds",
         KeyKind::Number(1, DELAY_SECONDS_MAX),
         "5",
-        "How many seconds a failed replica waits for its restart. The wait doubles with each failure in a row. If \
+        "The delay in seconds before a failed replica is restarted. It doubles with each consecutive failure. If \
          unset, the first restart is immediate, and the second waits 1 s.",
         "a program that cannot run should not keep its host busy",
     )),
@@ -171,7 +170,7 @@ pub(super) const OPTIONS: &[Entry] = &[
         "restart-delay-max",
         "SECONDS",
         Kind::Text,
-        "The longest wait for a restart, in seconds [default: 60]",
+        "The maximum restart delay [default: 60]",
         |spec| one(spec.restart.delay_max_seconds),
         |spec, text| put(&mut spec.restart.delay_max_seconds, number(text)),
     )
@@ -179,8 +178,8 @@ pub(super) const OPTIONS: &[Entry] = &[
         "restart_delay_max_seconds",
         KeyKind::Number(1, DELAY_SECONDS_MAX),
         "120",
-        "The longest wait for a restart, in seconds. If unset, it is 60.",
-        "a replica returns within this time once the cause of its failures is gone",
+        "The maximum restart delay, in seconds. If unset, it is 60.",
+        "a replica restarts within this time after the cause of its failures is fixed",
     )),
 ];
 

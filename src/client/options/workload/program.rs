@@ -17,8 +17,8 @@ pub(super) const OPTIONS: &[Entry] = &[
         "run",
         "COMMAND",
         Kind::Text,
-        "The program's absolute path and its arguments, quoted as in a shell. For a container, it replaces the image's \
-         command, and needs no absolute path",
+        "The program's absolute path and its arguments, quoted as in a shell. For a container, it overrides the \
+         image's command and does not need an absolute path",
         |spec| one(command(spec)),
         |spec, text| put(&mut spec.program.command, words(text)),
     )
@@ -37,7 +37,7 @@ pub(super) const OPTIONS: &[Entry] = &[
         "NODE",
         Kind::List,
         "A node that may run the workload; repeat in order of preference. `any` allows every node that runs workloads \
-         [default for a new workload: any, or with data the node with most room]",
+         [default for a new workload: any, or the node with the most free capacity if it has data]",
         |spec| if spec.on.is_empty() { vec![ANY.to_owned()] } else { spec.on.clone() },
         |spec, node| {
             match node {
@@ -51,7 +51,7 @@ pub(super) const OPTIONS: &[Entry] = &[
     .removal(Removal {
         flag: "off",
         value_name: "NODE",
-        help: "Take this node off the workload's list of nodes; can be repeated",
+        help: "Remove this node from the workload's list of nodes; can be repeated",
         check: |_| Ok(()),
         key: |node| node,
         remove: take_off,
@@ -63,8 +63,8 @@ pub(super) const OPTIONS: &[Entry] = &[
             "on",
             KeyKind::Items,
             "web-1, web-2",
-            "The nodes that may run the workload, in order of preference, or any. If unset, it is any; a workload \
-             with data then stays on the node that had most room.",
+            "The nodes that may run the workload, in order of preference, or any. If unset, it is any, and a workload \
+             with data stays on the node that had the most free capacity.",
             "the program must already be installed on each of these nodes",
         )
         .read(nodes),
@@ -72,14 +72,14 @@ pub(super) const OPTIONS: &[Entry] = &[
     .parameter(
         "nodePriority",
         ParameterKind::List,
-        "The nodes that may run it, the primary first; for enable, by default all",
+        "The nodes that may run it, starting with the primary; for enable, the default is all nodes",
     ),
     Entry::new(
         "env",
         "NAME=VALUE",
         Kind::List,
-        "An environment variable; can be repeated. Everyone who can read the console sees the value, so use \
-         --secret-env for passwords",
+        "Set an environment variable; can be repeated. Anyone with read access to the console can see the value, so \
+         use --secret-env for passwords",
         |spec| spec.program.environment.iter().map(|(name, value)| format!("{name}={value}")).collect(),
         set_variable,
     )
@@ -107,7 +107,7 @@ pub(super) const OPTIONS: &[Entry] = &[
         "#GREETING = \"hello\"\n",
         "The program's environment variables. It inherits none from the node, and gets a standard PATH unless one is \
          set here.",
-        "everyone who can read the console sees these values, so passwords belong in [secret_env]",
+        "anyone with read access to the console can see these values, so passwords belong in [secret_env]",
     )),
     Entry::new(
         "memory",
@@ -130,7 +130,7 @@ pub(super) const OPTIONS: &[Entry] = &[
         "cpu",
         "PERCENT",
         Kind::Text,
-        "The CPU time limit of each replica, in percent of one core [default: no limit]",
+        "The CPU limit of each replica, as a percentage of one core [default: no limit]",
         |spec| one(spec.program.limits.cpu_percent),
         |spec, text| put(&mut spec.program.limits.cpu_percent, positive(text)),
     )
@@ -139,14 +139,14 @@ pub(super) const OPTIONS: &[Entry] = &[
         "cpu_percent",
         KeyKind::Number(1, 100_000),
         "150",
-        "The CPU time limit of each replica, in percent of one core. If unset, there is no limit.",
+        "The CPU limit of each replica, as a percentage of one core. If unset, there is no limit.",
         "a limit keeps one workload from starving the others",
     )),
     Entry::new(
         "tasks",
         "COUNT",
         Kind::Text,
-        "The limit on processes and threads of each replica [default: no limit]",
+        "The maximum number of processes and threads in each replica [default: no limit]",
         |spec| one(spec.program.limits.tasks),
         |spec, text| put(&mut spec.program.limits.tasks, positive(text)),
     )
@@ -155,7 +155,7 @@ pub(super) const OPTIONS: &[Entry] = &[
         "tasks",
         KeyKind::Number(1, u32::MAX),
         "200",
-        "The limit on processes and threads of each replica. If unset, there is no limit.",
+        "The maximum number of processes and threads in each replica. If unset, there is no limit.",
         "a limit keeps one workload from starving the others",
     )),
 ];

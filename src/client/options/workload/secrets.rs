@@ -21,8 +21,8 @@ pub(super) const OPTIONS: &[Entry] = &[
         "secret-file",
         "NAME[=FILE]",
         Kind::List,
-        "Give each replica a secret as a file, which has the secret's name unless you give another; can be repeated. \
-         With SERVICE: before it, only that service of a project gets it",
+        "Pass a secret to each replica as a file, named after the secret unless you specify FILE; can be repeated. \
+         Prefix it with SERVICE: to pass it to only one Compose service",
         |spec| spec.secrets.iter().filter_map(file).collect(),
         |spec, text| {
             let (name, target) = as_file(text);
@@ -34,7 +34,7 @@ pub(super) const OPTIONS: &[Entry] = &[
     .removal(Removal {
         flag: REMOVAL,
         value_name: "NAME",
-        help: "Stop giving this secret to the replicas; can be repeated",
+        help: "Stop passing this secret to the replicas; can be repeated",
         check: |name| name.parse::<Name>().map(drop).map_err(|error| error.to_string()),
         key: name_of,
         remove,
@@ -52,16 +52,16 @@ pub(super) const OPTIONS: &[Entry] = &[
             join: |file, name| format!("{name}={file}"),
         }),
         "#password = \"db-password\"\n",
-        "The files in $CREDENTIALS_DIRECTORY, each with the name of the secret that it holds. Only one service gets a \
-         file that is written as SERVICE:FILE. Put a name with a dot or a colon in quotes.",
-        "this file holds no secret values, which postroad secret set stores",
+        "The files in $CREDENTIALS_DIRECTORY, each with the name of the secret that it contains. Use SERVICE:FILE to \
+         pass a file to only one service. Quote names that contain a dot or a colon.",
+        "this file contains no secret values, which you store with postroad secret set",
     )),
     Entry::new(
         "secret-env",
         "VARIABLE=NAME",
         Kind::List,
-        "Give each replica a secret as an environment variable; can be repeated. With SERVICE: before it, only that \
-         service of a project gets it",
+        "Pass a secret to each replica as an environment variable; can be repeated. Prefix it with SERVICE: to pass \
+         it to only one Compose service",
         |spec| spec.secrets.iter().filter_map(variable).collect(),
         |spec, text| {
             let (variable, name) =
@@ -86,9 +86,9 @@ pub(super) const OPTIONS: &[Entry] = &[
             join: |variable, name| format!("{variable}={name}"),
         }),
         "#PASSWORD = \"db-password\"\n",
-        "The environment variables that hold secrets, each with the name of its secret. Only one service gets a \
-         variable that is written as SERVICE:VARIABLE, in quotes.",
-        "this file holds no secret values, which postroad secret set stores",
+        "The environment variables that contain secrets, each with the name of its secret. Use SERVICE:VARIABLE, in \
+         quotes, to pass a variable to only one service.",
+        "this file contains no secret values, which you store with postroad secret set",
     )),
 ];
 

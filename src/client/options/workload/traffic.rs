@@ -14,8 +14,8 @@ pub(super) const OPTIONS: &[Entry] = &[
         "protocol",
         "PROTOCOL",
         Kind::Text,
-        "How HTTP requests reach a replica: auto is HTTP/1.1, and HTTP/2 for gRPC; h2c is always HTTP/2 [default: \
-         auto]",
+        "The protocol for HTTP requests to a replica: auto uses HTTP/2 for gRPC and HTTP/1.1 otherwise, and h2c \
+         always uses HTTP/2 [default: auto]",
         |spec| one(is_h2c(spec).then_some("h2c")),
         |spec, text| put(&mut spec.protocol, protocol(text)),
     )
@@ -24,16 +24,16 @@ pub(super) const OPTIONS: &[Entry] = &[
         "protocol",
         KeyKind::Choice(&["auto", "h2c"]),
         "h2c",
-        "How HTTP requests reach a replica. With auto, or if unset, gRPC uses HTTP/2 and all else HTTP/1.1. With h2c, \
-         all but WebSockets use HTTP/2 without TLS.",
+        "The protocol for HTTP requests to a replica. With auto, or if unset, gRPC uses HTTP/2 and everything else \
+         uses HTTP/1.1. With h2c, everything except WebSockets uses HTTP/2 without TLS.",
         "some programs speak only HTTP/2",
     )),
     Entry::new(
         "request-buffer",
         "SIZE",
         Kind::Text,
-        "Up to which size the ingress collects a request's body before a replica gets it, such as 20M; for programs \
-         that a slow upload blocks [default: only small bodies]",
+        "Buffer request bodies up to this size, such as 20M, at the ingress before forwarding them. Use it if slow \
+         uploads block the program [default: only small bodies]",
         |spec| one(spec.request_buffer_bytes),
         |spec, text| put(&mut spec.request_buffer_bytes, size(text)),
     )
@@ -47,16 +47,16 @@ pub(super) const OPTIONS: &[Entry] = &[
         "request_buffer",
         KeyKind::TextOrNumber,
         "20M",
-        "Up to which size the ingress collects the body of a request before a replica gets it. If unset, only small \
-         bodies are collected.",
+        "The maximum size of a request body that the ingress buffers before forwarding it to a replica. If unset, \
+         only small bodies are buffered.",
         "a slow upload would block one of the program's few workers",
     )),
     Entry::new(
         "reserved",
         "SWITCH",
         Kind::Choice(&["on", "off", ""]),
-        "Whether an overloaded relay refuses new connections to the workload last; for databases and storage [default: \
-         off]",
+        "Whether an overloaded relay rejects new connections to the workload last; use it for databases and storage \
+         [default: off]",
         |spec| one(spec.reserved.then_some("on")),
         |spec, text| put(&mut spec.reserved, Ok(text == "on")),
     )
@@ -68,7 +68,7 @@ pub(super) const OPTIONS: &[Entry] = &[
         "reserved",
         KeyKind::Boolean,
         "true",
-        "Whether an overloaded relay refuses new connections to the workload last. If unset, it does not.",
+        "Whether an overloaded relay rejects new connections to the workload last. If unset, it does not.",
         "other programs depend on databases and storage",
     )),
 ];
