@@ -239,3 +239,46 @@ fn a_rollback_to_an_image_that_was_pruned_everywhere_fails_at_once_with_that_rea
     assert!(said.exit == 1 && said.text.contains("no host and no registry has this version of old:1"), "{}", said.text);
     assert_eq!(bed.hosts.say(0, "workload exec web --on fra-1 -- cat /www/index.html").done()["stdout"], "two");
 }
+
+/// Deploys two versions on fra-1 and moves the workload to par-1, which never had the first image.
+fn bed_with_old_image_on_former_host() -> Option<EngineBed> {
+    let bed = EngineBed::fleet()?;
+    bed.engine(1).load(&Image::web("old:1", "one"));
+    bed.engine(1).load(&Image::web("new:1", "two"));
+    bed.hosts.say(0, "workload add web --image old:1 --on fra-1 --mode available --port 80 --prove-after 0").done();
+    bed.hosts.say(0, "workload set web --image new:1").done();
+    bed.hosts.say(0, "workload set web --on par-1").done();
+    bed.hosts.say(0, "workload move web par-1").done();
+    bed.eventually("the replica has moved", || {
+        let shown = bed.hosts.say(0, "workload show web").done();
+        shown["status"]["copies"].as_array().is_some_and(|all| all.len() == 1 && all[0]["node"] == "par-1")
+    });
+    bed.hosts.until(0, "workload exec web --on par-1 -- cat /www/index.html", |ended| ended["stdout"] == "two");
+    Some(bed)
+}
+
+#[track_caller]
+fn assert_rollback_fails(bed: &EngineBed, reason: &str) {
+    let said = bed.hosts.say(0, "workload rollback web 1 --timeout 50");
+    println!("{}", said.text);
+    assert!(said.exit == 1 && said.text.contains(reason), "exit {}: {}", said.exit, said.text);
+    assert!(!said.text.contains("workload restore"), "a restore would rewind the data: {}", said.text);
+    assert_eq!(bed.hosts.say(0, "workload exec web --on par-1 -- cat /www/index.html").done()["stdout"], "two");
+}
+
+#[test]
+fn a_rollback_fails_immediately_on_a_host_that_never_had_the_missing_image() {
+    let Some(bed) = bed_with_old_image_on_former_host() else { return };
+    bed.eventually("the first image is gone", || {
+        let list = "docker image prune --all --force >/dev/null; docker images --format {{.Repository}}";
+        !bed.engine(1).run(list).contains("old")
+    });
+    assert_rollback_fails(&bed, "no host and no registry has this version of old:1");
+}
+
+#[test]
+fn a_rollback_fails_immediately_if_only_a_dead_host_has_the_image() {
+    let Some(mut bed) = bed_with_old_image_on_former_host() else { return };
+    bed.power_off(1);
+    assert_rollback_fails(&bed, "no reachable host and no registry has this version of old:1");
+}

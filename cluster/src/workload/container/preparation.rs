@@ -14,6 +14,15 @@ use crate::{
     },
 };
 
+/// Part of the reason that a node reports if every source replied that it does not have an image. Released levels carry
+/// this fact only as text, so the text is part of the format.
+#[doc(hidden)]
+pub const IMAGE_GONE: &str = "no host and no registry has this version of";
+
+/// Like [`IMAGE_GONE`], but some hosts could not be asked.
+#[doc(hidden)]
+pub const IMAGE_UNREACHABLE: &str = "no reachable host and no registry has this version of";
+
 /// A container workload, as seen by a node that runs it, is a standby for it, or has pinned its images.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PreparationView {

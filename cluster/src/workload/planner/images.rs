@@ -1,11 +1,17 @@
 //! Determines from the current reports which nodes have the images of one workload revision.
 
+use std::collections::BTreeSet;
+
 use postroad_core::time::MonotonicTime;
 
 use super::knowledge::Planner;
 use crate::{
     id::{Name, NodeId},
-    workload::{container::preparation::Prepared, record::WorkloadRecord, view::WorkloadReport},
+    workload::{
+        container::preparation::{IMAGE_GONE, IMAGE_UNREACHABLE, Prepared},
+        record::WorkloadRecord,
+        view::WorkloadReport,
+    },
 };
 
 /// The preparation state of one workload revision on the reachable nodes.
@@ -44,6 +50,29 @@ impl<'a> Images<'a> {
     /// Why a node's preparation was rejected.
     pub(super) fn failure(self, node: NodeId) -> Option<&'a str> {
         if let Prepared::Failed { reason } = self.state(node)? { Some(reason) } else { None }
+    }
+
+    /// A node's report that it found no source for an image, unless waiting could still help. `hosts` are the workload's
+    /// reachable hosts.
+    pub(super) fn missing_source(self, node: NodeId, hosts: &BTreeSet<NodeId>) -> Option<&'a str> {
+        let restores = &self.record.restores;
+        if restores.is_awaited || restores.current.is_some() {
+            return None;
+        }
+        let reason = self.state(node)?.reason()?;
+        if reason.contains(IMAGE_GONE) {
+            return Some(reason);
+        }
+        if !reason.contains(IMAGE_UNREACHABLE) {
+            return None;
+        }
+        // The first attempt to reach a live node can fail, and its reason is still reported while a retry transfers the
+        // image. So no live node may be a possible source. A node that only pinned the image reports no preparation.
+        let program = &self.record.history.revision(self.revision)?.template.program;
+        let pinned_on = program.containers.as_ref()?.pinned_on;
+        let is_pinned_elsewhere = pinned_on.is_some_and(|node| !hosts.contains(&node) && self.report(node).is_some());
+        let may_be_on_host = hosts.iter().any(|host| self.trouble(*host).is_none());
+        if is_pinned_elsewhere || may_be_on_host { None } else { Some(reason) }
     }
 
     /// The problem that blocks a node, whether or not it is transient.

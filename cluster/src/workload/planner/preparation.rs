@@ -102,7 +102,7 @@ fn preferred_nodes(facts: Facts<'_>) -> &[NodeId] {
     &spec.on[..last.unwrap_or(0)]
 }
 
-/// Lets a rollout start once the images are present, or ends it if their preparation was rejected.
+/// Lets a rollout start once the images are present, or ends it if their preparation was rejected or has no source.
 pub(super) fn judge_images(facts: Facts<'_>, rollout: &Rollout) -> Option<RolloutStep> {
     let record = facts.record;
     let is_held = record.history.held.is_some();
@@ -117,8 +117,13 @@ pub(super) fn judge_images(facts: Facts<'_>, rollout: &Rollout) -> Option<Rollou
     // A node that only has a copy of the data cannot run the replica.
     let able: Vec<NodeId> = hosts.iter().copied().filter(|node| record.may_use_data_on(*node)).collect();
 
+    // A rollout that has already replaced the previous revision waits for a missing image, which a restore may provide.
+    let failure = |node: NodeId| match images.failure(node) {
+        None if is_held => images.missing_source(node, &hosts),
+        failure => failure,
+    };
     // If no replica is running, any single node is enough. Otherwise, each node with a replica needs the images.
-    let is_refused = |node: &NodeId| images.failure(*node).is_some();
+    let is_refused = |node: &NodeId| failure(*node).is_some();
     let refused = if updated.is_empty() && able.iter().all(is_refused) {
         able.first().copied()
     } else if is_held {
@@ -128,7 +133,7 @@ pub(super) fn judge_images(facts: Facts<'_>, rollout: &Rollout) -> Option<Rollou
     };
     if rollout.state.is_under_way()
         && let Some(node) = refused
-        && let Some(reason) = images.failure(node)
+        && let Some(reason) = failure(node)
     {
         return Some(RolloutStep::Unprepared { node, reason: cleaned(reason, END_BYTES_MAX) });
     }

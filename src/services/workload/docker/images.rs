@@ -41,7 +41,13 @@ use postroad_actors::ports::{
     engine::{EngineError, EngineErrorKind, EngineInfo},
     links::{ImagePeers, PeerStream},
 };
-use postroad_cluster::{printable::cleaned, workload::container::PinnedImage};
+use postroad_cluster::{
+    printable::{cleaned, some},
+    workload::container::{
+        PinnedImage,
+        preparation::{IMAGE_GONE, IMAGE_UNREACHABLE},
+    },
+};
 use postroad_core::collect::{Collect, StableSort};
 use postroad_runtime::locks::lock;
 use tokio::sync::{Mutex as Turn, OwnedMutexGuard};
@@ -206,6 +212,7 @@ impl Images {
         let mut reasons = Vec::new();
         // Whether any source failed for a reason other than not having the image.
         let mut may_exist = false;
+        let mut unreachable = Vec::new();
         if let Some(upstream) = upstream_of(image)
             && !lock(&self.0.unsuited).contains(tag)
         {
@@ -235,11 +242,15 @@ impl Images {
             // Fail early if the engine has stopped responding, so that one host after another does not spool the image
             // for nothing.
             self.0.store.find(tag).await?;
-            let receiving = async {
-                let stream = peers.open(node).await.map_err(|error| EngineError::unavailable(error.to_string()))?;
-                receive(&self.0.store, &self.0.spools, &self.0.tags, stream, (digest, image.size), &info).await
+            let stream = match peers.open(node).await {
+                Ok(stream) => stream,
+                Err(error) => {
+                    reasons.push(format!("from {name}: {error}"));
+                    unreachable.push(name.to_string());
+                    continue;
+                }
             };
-            match receiving.await {
+            match receive(&self.0.store, &self.0.spools, &self.0.tags, stream, (digest, image.size), &info).await {
                 Ok(Received { arrival, bytes, is_exportable }) => {
                     tracing::info!(image = image.reference, from = %name, bytes, "received an image from another host");
                     let content = Content { digest, size: image.size, is_from_docker_hub: false };
@@ -258,11 +269,15 @@ impl Images {
         if may_exist {
             return Err(unavailable(image, &reasons));
         }
-        let message = format!(
-            "no host and no registry has this version of {}. Get it from a backup with workload restore; or deploy it \
-             again with --build or --push",
-            image.reference
-        );
+        // The leader decides whether a rollout waits for these errors, because only it knows the state of other hosts.
+        let reference = &image.reference;
+        if !unreachable.is_empty() {
+            return Err(EngineError::unavailable(format!(
+                "{IMAGE_UNREACHABLE} {reference} (no response from {}). Deploy it again with --build or --push",
+                some(&unreachable)
+            )));
+        }
+        let message = format!("{IMAGE_GONE} {reference}. Deploy it again with --build or --push");
         // A host that never had the image may be about to restore it from a backup.
         let was_removed = self.0.tags.was_set(tag).await;
         Err(if was_removed { EngineError::refused(message) } else { EngineError::unavailable(message) })
