@@ -29,7 +29,7 @@ mod restore;
 mod room;
 mod show;
 mod text;
-mod urls;
+pub(super) mod urls;
 mod wait;
 
 use std::path::PathBuf;

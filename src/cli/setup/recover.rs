@@ -6,6 +6,7 @@
 
 mod backup;
 mod clash;
+mod dns;
 mod plan;
 mod shared_settings;
 mod workloads;
@@ -29,12 +30,15 @@ use serde_json::json;
 
 use self::{
     backup::BackupSource,
+    dns::DnsReport,
     plan::{ClusterView, LostNode, RecoveryPlan, Strategy, list},
     shared_settings::SharedSettings,
     workloads::{Outcome, Round},
 };
 use super::{
-    Hosts, host_program,
+    Hosts,
+    configuration::PATH,
+    host_program,
     inputs::{self, DesiredCluster, InspectedHost, Site, highest},
     plan::{Plan, Step},
     records::LocalFiles,
@@ -42,7 +46,7 @@ use super::{
     show,
     steps::{self, PlanExecutor, patiently},
 };
-use crate::cli::{Context, confirm_by, contexts::saved::Saved};
+use crate::cli::{Context, confirm_by, contexts::saved::Saved, workload::urls::records::DnsRecord};
 
 /// Go on after the loss of hosts: replace them, do without them, or restore everything
 #[derive(Debug, Args)]
@@ -83,6 +87,12 @@ pub struct Command {
     /// Ask no questions, and follow the plan
     #[arg(long)]
     yes: bool,
+}
+
+/// What a recovery leaves to the operator.
+struct ManualSteps {
+    dns: DnsReport,
+    settings: Vec<&'static str>,
 }
 
 impl Command {
@@ -154,10 +164,10 @@ impl Command {
         work.complete()?;
         warnings.extend(finish_restore(&client, &plan));
         let outcomes = workloads::bring_back(&client, &recovery, Round::Last)?;
-        Ok(self
-            .report(context, &desired, &plan, &recovery, &outcomes)
-            .warn(warnings)
-            .warn(shell::password_notes(&inspected)))
+        let remaining =
+            ManualSteps { dns: DnsReport::check(&client, &plan), settings: shared_settings.not_restored(&plan) };
+        let report = self.report(context, &desired, &plan, &recovery, &outcomes, &remaining);
+        Ok(report.warn(warnings).warn(shell::password_notes(&inspected)))
     }
 
     fn new_hosts(&self) -> Hosts {
@@ -227,18 +237,32 @@ impl Command {
         plan: &Plan,
         recovery: &RecoveryPlan,
         outcomes: &[Outcome],
+        remaining: &ManualSteps,
     ) -> Output {
         let cluster = &self.cluster;
         let is_complete = outcomes.iter().all(|outcome| outcome.obstacle.is_none());
-        let summary = if is_complete { "is recovered" } else { "is recovered, but not all of its workloads run" };
+        let summary = if !is_complete {
+            "is recovered, but not all of its workloads run"
+        } else if remaining.dns.problems.is_empty() {
+            "is recovered"
+        } else {
+            "is running again. Check its DNS records"
+        };
         let mut parts = vec![format!("{cluster} {summary}")];
         let mut warnings = show::notes(plan);
         if plan.named().next().is_some() {
             parts.push(show::table(plan, context.style));
-            warnings.push("if you set DNS records by hand, let them lead to the new hosts: postroad health".to_owned());
         }
         if !outcomes.is_empty() {
             parts.push(outcomes.iter().map(Outcome::describe).collect::<Vec<_>>().join("\n"));
+        }
+        parts.extend(remaining.dns.describe());
+        if !remaining.settings.is_empty() {
+            parts.push(format!(
+                "Host settings are not in the backups, and were not restored. If the lost hosts had these, add them \
+                 again:\n  - {}\nAfter you edit {PATH} on a host, run there: postroad node reload",
+                remaining.settings.join("\n  - ")
+            ));
         }
         if let Some(first) = recovery.vacant.first() {
             warnings.push(format!(
@@ -252,6 +276,9 @@ impl Command {
             "nodes": show::nodes(desired, plan),
             "without_host": recovery.vacant,
             "workloads": outcomes,
+            "dns_records": remaining.dns.records.iter().map(DnsRecord::to_json).collect::<Vec<_>>(),
+            "dns_problems": remaining.dns.problems,
+            "not_restored": remaining.settings,
         });
         let exit = if is_complete { None } else { Some(Kind::TimedOut) };
         Output { exit, ..Output::new(data, parts.join("\n\n")) }.warn(warnings)

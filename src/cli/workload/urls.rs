@@ -1,11 +1,8 @@
 //! `--url`: adds a workload's address to every ingress node, and handles its DNS records and certificate.
 
-mod records;
+pub(in crate::cli) mod records;
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    net::IpAddr,
-};
+use std::{collections::BTreeSet, net::IpAddr};
 
 use postroad_api::{
     Failure, endpoint,
@@ -17,15 +14,13 @@ use postroad_client::{
 };
 use postroad_cluster::{
     certificate::schedule::Obstacle,
-    health::ingress::is_private,
     printable::{printable, some},
     workload::ingress::{HttpAddress, HttpAddresses},
 };
 use postroad_core::collect::Collect as _;
 use postroad_host::output::progress::ProgressOutput;
-use serde_json::json;
 
-use self::records::{Values, ask_host, values};
+use self::records::{DnsRecord, ask_host};
 use crate::cli::{Context, certificate::LETS_ENCRYPT, confirm};
 
 /// Assigns the URLs from the flags to the draft's ingress nodes.
@@ -78,33 +73,13 @@ pub(in crate::cli) fn publish(
         return Ok(());
     }
     let page = hosts::with_ingresses(&context.client()?)?;
-    let names = new.iter().filter_map(|(node, address)| Some((address.host.as_deref()?, *node)));
+    let names = new.iter().filter_map(|(node, address)| Some((address.host.as_deref()?, node.as_str())));
     let names = names.filter(|(name, _)| name.parse::<IpAddr>().is_err()).collect_set();
-    let mut lines = Vec::new();
-    let mut records = Vec::new();
-    let mut values_by_node: BTreeMap<&String, Values> = BTreeMap::new();
-    for (name, node) in names {
-        let found =
-            values_by_node.entry(node).or_insert_with(|| match page.hosts.iter().find(|host| host.node == *node) {
-                Some(host) => values(host, || ask_host(context, node)),
-                None => Values { ips: BTreeSet::new(), lacks_ipv4: true },
-            });
-        if found.lacks_ipv4 {
-            let doubt = if found.ips.is_empty() { "" } else { ", if it has one of IPv4" };
-            lines.push(format!("  {name}  A  the public address of {node}{doubt}"));
-            records.push(json!({ "name": name, "type": "A", "value": null, "node": node }));
-        }
-        for &ip in &found.ips {
-            let kind = if ip.is_ipv4() { "A" } else { "AAAA" };
-            let note = if is_private(ip) { "; a private address, so use its public one if it has one" } else { "" };
-            lines.push(format!("  {name}  {kind}  {ip}  ({node}{note})"));
-            records.push(json!({ "name": name, "type": kind, "value": ip, "node": node }));
-        }
-    }
+    let records = records::list(&page, &names, |node| ask_host(context, node));
     let uncertified = some(uncertified(&page, &new));
-    if !lines.is_empty() {
+    if !records.is_empty() {
         draft.done.lines.push("Set these DNS records:".to_owned());
-        draft.done.lines.extend(lines.iter().map(|line| printable(line).into_owned()));
+        draft.done.lines.extend(records.iter().map(|record| record.line.clone()));
         if let Some(name) =
             new.iter().filter(|(_, address)| address.is_secure).find_map(|(_, address)| address.host.as_deref())
         {
@@ -113,7 +88,7 @@ pub(in crate::cli) fn publish(
                 format!("If they are new, order the certificate once they work: postroad certificate renew {name}");
             draft.done.lines.push(printable(&hint).into_owned());
         }
-        draft.done.fields.insert("dns_records".to_owned(), records.into());
+        draft.done.fields.insert("dns_records".to_owned(), records.iter().map(DnsRecord::to_json).collect());
     }
     let question = format!(
         "{uncertified} needs a certificate. The cluster can order it from Let's Encrypt, if you agree to the terms at \
@@ -152,7 +127,7 @@ mod tests {
     use postroad_api::types::hosts::{Host, IngressSetup};
     use postroad_cluster::id::NodeId;
 
-    use super::*;
+    use super::{records::values, *};
 
     fn host(listener: &str, advertised: &str, needs_acme: bool) -> Host {
         let ingress = Some(IngressSetup { listeners: vec![listener.parse().unwrap()], needs_acme });

@@ -6,7 +6,7 @@ use std::{thread, time::Instant};
 use postroad_test_support::{
     datacenter::{
         Datacenter, LAPTOP,
-        shop::{SETUP, UNATTENDED, until_served},
+        shop::{ADD, SETUP, UNATTENDED, until_served},
     },
     programs,
 };
@@ -93,7 +93,7 @@ fn await_copy_since(datacenter: &Datacenter, began: Instant) {
 }
 
 /// Turns backups on, and returns the flags by which `recover` finds them.
-fn back_up(datacenter: &Datacenter) -> Option<String> {
+pub(super) fn back_up(datacenter: &Datacenter) -> Option<String> {
     datacenter.copy_to_laptop(&programs::find(&["weed", "restic"])?.remove(0), "weed");
     datacenter.run("root@laptop", BUCKET);
     let bucket = format!("http://{}:8333/backups", datacenter.control(&["address", LAPTOP]));
@@ -105,7 +105,7 @@ fn back_up(datacenter: &Datacenter) -> Option<String> {
     Some(format!("--backups {place}"))
 }
 
-fn lose(datacenter: &Datacenter, servers: &[&str]) {
+pub(super) fn lose(datacenter: &Datacenter, servers: &[&str]) {
     for server in servers {
         datacenter.control(&["silence", server]);
     }
@@ -253,4 +253,38 @@ fn a_single_host_is_restored_and_never_starts_on_an_empty_disk() {
     // A restore keeps the files that it replaces, so there would be a database if one had been made.
     let listed = datacenter.until_json(LAPTOP, "workload restore shop", |_| true);
     assert!(listed["moments"].as_array().unwrap().iter().all(|moment| moment["kind"] == "backup"), "{listed}");
+}
+
+#[test]
+fn a_full_restore_lists_the_dns_records_and_the_settings_that_are_missing() {
+    let Some(datacenter) = Datacenter::start(2) else { return };
+    datacenter.control(&["dns", "shop.example.org", "ams-1"]);
+    let settings = "[alert]\ncommand = \"/bin/true\"\n[health]\ndns_command = \"/bin/true\"";
+    datacenter.run("ams-1", &format!("mkdir /etc/postroad; echo '{settings}' >/etc/postroad/postroad.toml"));
+    datacenter.run(LAPTOP, &format!("postroad setup harbour root@ams-1 {UNATTENDED}"));
+    datacenter.run(LAPTOP, &format!("{ADD} --yes --prove-after 0"));
+    let Some(backups) = back_up(&datacenter) else { return };
+
+    lose(&datacenter, &["ams-1"]);
+    let command = format!("postroad recover harbour --off ams-1=root@fra-1 {backups} {UNATTENDED}");
+    let report = datacenter.run(LAPTOP, &command);
+    println!("{report}");
+    let old_address = datacenter.control(&["address", "ams-1"]);
+    let new_address = datacenter.control(&["address", "fra-1"]);
+    assert_eq!(report.lines().next(), Some("harbour is running again. Check its DNS records"));
+    for expected in [
+        format!("shop.example.org  A  {new_address}  (ams-1").as_str(),
+        format!("shop.example.org resolves to {old_address}").as_str(),
+        "[alert]",
+        "health.dns_command",
+    ] {
+        assert!(report.contains(expected), "{expected} is missing");
+    }
+
+    datacenter.control(&["dns", "shop.example.org", "fra-1"]);
+    until_served(&datacenter, None, "version 1");
+    let report = datacenter.run(LAPTOP, &command);
+    println!("{report}");
+    assert_eq!(report.lines().next(), Some("harbour is recovered"));
+    assert!(!report.contains("Set these DNS records") && report.contains("[alert]"));
 }

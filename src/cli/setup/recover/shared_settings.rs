@@ -5,6 +5,7 @@
 use std::net::SocketAddr;
 
 use postroad_client::ssh::Target;
+use postroad_cluster::id::Role;
 use postroad_host::{
     config::keys::{KEYS, Key, Kind},
     output::errors::Failure,
@@ -70,11 +71,6 @@ impl<'a> SharedSettings<'a> {
         if shared_settings.recipients.is_empty() {
             return shared_settings;
         }
-        if survivors.is_empty() {
-            shared_settings.warnings.push(format!(
-                "no host is left that has your deploy keys and your settings in {PATH}, such as [alert], so add them again"
-            ));
-        }
         let logins: Vec<&Target> = survivors.iter().map(|host| host.target()).collect();
         match shared::find(&logins) {
             Ok(keys) => shared_settings.deploy_keys = keys,
@@ -106,6 +102,34 @@ impl<'a> SharedSettings<'a> {
             sentences.push(format!("The new hosts get the deploy keys that the others share: {keys}."));
         }
         sentences
+    }
+
+    /// Lists what only the lost hosts could have had. Backups contain no host configuration, so it is unknown whether
+    /// they had it.
+    pub(super) fn not_restored(&self, plan: &Plan) -> Vec<&'static str> {
+        let survivors: Vec<&Host> = plan.hosts.iter().filter(|host| !host.inspected.is_named).collect();
+        let has_new_control = plan.named().any(|host| host.role == Role::Control);
+        if !has_new_control || survivors.iter().any(|host| host.role == Role::Control) {
+            return Vec::new();
+        }
+        let mut present: Vec<&Key> = self.recipients.iter().flat_map(|recipient| &recipient.keys).copied().collect();
+        for host in plan.named() {
+            if let Ok(configuration) = Configuration::parse(&host.inspected.facts.configuration()) {
+                present.extend(KEYS.iter().filter(|key| configuration.get(&key.path()).is_some()));
+            }
+        }
+        let mut missing = Vec::new();
+        if present.iter().all(|key| key.section != "alert") {
+            missing.push("[alert]: without it, nobody is notified of problems");
+        }
+        if present.iter().all(|key| key.path() != "health.dns_command") {
+            missing.push("health.dns_command and its script: without them, DNS records are not updated automatically");
+        }
+        missing.push("any other setting of your own in postroad.toml, such as update.keys");
+        if survivors.is_empty() {
+            missing.push("deploy keys");
+        }
+        missing
     }
 
     /// The cluster works without all this, so each failure is only a warning.

@@ -4,13 +4,15 @@
 //! address family, which only its host knows.
 
 use std::{
-    collections::BTreeSet,
+    collections::{BTreeMap, BTreeSet},
     net::{IpAddr, SocketAddr, ToSocketAddrs as _},
 };
 
-use postroad_api::types::hosts::Host;
-use postroad_cluster::health::ingress::is_private;
+use postroad_api::types::hosts::{Host, HostPage};
+use postroad_client::ssh::Target;
+use postroad_cluster::{health::ingress::is_private, printable::printable};
 use postroad_core::collect::Collect as _;
+use serde_json::{Value, json};
 
 use crate::cli::Context;
 
@@ -23,6 +25,56 @@ const LIST_ADDRESSES: &str = "PATH=$PATH:/usr/sbin:/sbin; for family in -4 -6; d
 /// The prefix of each address, because a login shell may print lines of its own.
 const MARK: &str = "@address ";
 
+/// A record that makes a name point at a node.
+pub(in crate::cli) struct DnsRecord {
+    pub(in crate::cli) name: String,
+    pub(in crate::cli) node: String,
+    /// `None` if the operator has to find out the node's public IPv4 address.
+    pub(in crate::cli) ip: Option<IpAddr>,
+    /// The record as it is displayed.
+    pub(in crate::cli) line: String,
+}
+
+impl DnsRecord {
+    pub(in crate::cli) fn to_json(&self) -> Value {
+        json!({ "name": self.name, "type": self.ip.map_or("A", record_type), "value": self.ip, "node": self.node })
+    }
+}
+
+const fn record_type(ip: IpAddr) -> &'static str {
+    if ip.is_ipv4() { "A" } else { "AAAA" }
+}
+
+/// Returns the records for these pairs of a name and a node. `ask_host` returns the addresses of a node's host.
+pub(in crate::cli) fn list(
+    page: &HostPage,
+    names: &BTreeSet<(&str, &str)>,
+    ask_host: impl Fn(&str) -> Vec<IpAddr>,
+) -> Vec<DnsRecord> {
+    let mut records = Vec::new();
+    let mut values_by_node: BTreeMap<&str, Values> = BTreeMap::new();
+    for &(name, node) in names {
+        let found =
+            values_by_node.entry(node).or_insert_with(|| match page.hosts.iter().find(|host| host.node == node) {
+                Some(host) => values(host, || ask_host(node)),
+                None => Values { ips: BTreeSet::new(), lacks_ipv4: true },
+            });
+        let mut add = |ip: Option<IpAddr>, line: String| {
+            let line = printable(&line).into_owned();
+            records.push(DnsRecord { name: name.to_owned(), node: node.to_owned(), ip, line });
+        };
+        if found.lacks_ipv4 {
+            let doubt = if found.ips.is_empty() { "" } else { ", if it has one of IPv4" };
+            add(None, format!("  {name}  A  the public address of {node}{doubt}"));
+        }
+        for &ip in &found.ips {
+            let note = if is_private(ip) { "; a private address, so use its public one if it has one" } else { "" };
+            add(Some(ip), format!("  {name}  {}  {ip}  ({node}{note})", record_type(ip)));
+        }
+    }
+    records
+}
+
 /// The values of a node's DNS records.
 pub(super) struct Values {
     pub(super) ips: BTreeSet<IpAddr>,
@@ -34,7 +86,12 @@ pub(super) struct Values {
 pub(super) fn ask_host(context: &Context, node: &str) -> Vec<IpAddr> {
     let Ok(Some(saved)) = context.saved() else { return Vec::new() };
     let Some(host) = saved.hosts.iter().find(|host| host.node.as_str() == node) else { return Vec::new() };
-    let Ok(output) = host.target.consult(&["sh", "-c", LIST_ADDRESSES], &[]) else { return Vec::new() };
+    addresses_of(&host.target)
+}
+
+/// The addresses of a host, or none if it does not respond.
+pub(in crate::cli) fn addresses_of(target: &Target) -> Vec<IpAddr> {
+    let Ok(output) = target.consult(&["sh", "-c", LIST_ADDRESSES], &[]) else { return Vec::new() };
     let text = String::from_utf8_lossy(&output.stdout);
     text.lines().filter_map(|line| line.split_once(MARK)?.1.parse().ok()).collect()
 }
