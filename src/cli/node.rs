@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use postroad_api::{endpoint, types};
-use postroad_cluster::printable::some;
+use postroad_cluster::{control::releases::replacement_hint, printable::some};
 use postroad_core::level::Level;
 use postroad_host::output::{
     errors::Failure,
@@ -108,8 +108,8 @@ enum Verb {
     #[command(after_help = "Example: postroad node raise-level --yes\n\n\
                             The format level decides which releases can read the cluster's data. Until the level \
                             rises, any node can go back to its previous release, and features of the next level are \
-                            refused. The level rises automatically a day after the last node was upgraded. It cannot \
-                            be lowered.")]
+                            refused. After a manual upgrade, the level rises automatically a day after the last node was \
+                            upgraded. It cannot be lowered.")]
     RaiseLevel {
         /// Do not ask for confirmation
         #[arg(long)]
@@ -175,8 +175,28 @@ fn raise_level(context: &Context, yes: bool) -> Result<Output, Failure> {
     Ok(output)
 }
 
+/// What `node list` needs to explain when the format level rises.
+#[derive(Default)]
+struct UpgradeState {
+    cluster: Option<String>,
+    /// Whether an update keeps the level from rising automatically.
+    awaits_confirmation: bool,
+}
+
+impl UpgradeState {
+    /// The list is useful without this, so errors are ignored.
+    fn query(context: &Context) -> Self {
+        let status = context.call(endpoint::STATUS_SHOW.request()).ok();
+        let run = context.call(endpoint::UPDATE_PAGE.request()).ok().and_then(|(page, _)| page.run);
+        Self {
+            cluster: status.map(|(status, _)| status.cluster.to_string()),
+            awaits_confirmation: run.is_some_and(|run| run.next_level.is_some() && (run.can_restore || run.is_open())),
+        }
+    }
+}
+
 /// Which nodes do not read the format level, or what the next level waits for; nothing while all nodes are at the level.
-fn next_level(nodes: &[types::Node], level: Level) -> Option<String> {
+fn next_level(nodes: &[types::Node], level: Level, upgrade: &UpgradeState) -> Option<String> {
     let below: Vec<_> = nodes.iter().filter(|node| node.level.is_some_and(|reads| reads < level)).collect();
     if !below.is_empty() {
         let names = some(below.iter().map(|node| &node.name));
@@ -185,13 +205,29 @@ fn next_level(nodes: &[types::Node], level: Level) -> Option<String> {
             "The cluster is at format level {level}. Changes take no effect on {names}: install {releases} there"
         ));
     }
-    let (ahead, behind): (Vec<_>, Vec<_>) = nodes.iter().partition(|node| node.level > Some(level));
-    let waits = match (ahead.len(), behind.len()) {
-        (0, _) => return None,
-        (_, 0) => "The level rises a day after the last upgrade. To raise it now: postroad node raise-level".to_owned(),
-        _ => format!("The next level waits for {}", some(behind.iter().map(|node| &node.name))),
+    if !supports_next_level(nodes, level) {
+        return None;
+    }
+    let (unreachable, others): (Vec<_>, Vec<_>) = nodes.iter().partition(|node| node.alive == Some(false));
+    let behind: Vec<&str> =
+        others.iter().filter(|node| node.level <= Some(level)).map(|node| node.name.as_str()).collect();
+    let waits = if !behind.is_empty() {
+        format!("The next level waits for {}", some(behind))
+    } else if !unreachable.is_empty() {
+        let names: Vec<&str> = unreachable.iter().map(|node| node.name.as_str()).collect();
+        let hint = replacement_hint(upgrade.cluster.as_deref().unwrap_or("CLUSTER"), &names);
+        format!("The level does not rise automatically while a node is unreachable.\n{hint}")
+    } else if upgrade.awaits_confirmation {
+        "The level stays until you confirm the update: postroad update confirm".to_owned()
+    } else {
+        "The level rises a day after the last upgrade. To raise it now: postroad node raise-level".to_owned()
     };
     Some(format!("The cluster is at format level {level}, so any node can go back to {}. {waits}", level.releases()))
+}
+
+/// Whether any node supports a higher level than the cluster's.
+fn supports_next_level(nodes: &[types::Node], level: Level) -> bool {
+    nodes.iter().any(|node| node.level > Some(level))
 }
 
 fn or_dash(value: Option<&impl ToString>) -> String {
@@ -217,11 +253,13 @@ fn heard(ms: u64) -> String {
 
 fn list(context: &Context) -> Result<Output, Failure> {
     let (types::NodeList { nodes, level }, mut output) = context.call(endpoint::NODE_LIST.request())?;
-    output.human = describe_all(&nodes, level, context.style);
+    let upgrade =
+        if supports_next_level(&nodes, level) { UpgradeState::query(context) } else { UpgradeState::default() };
+    output.human = describe_all(&nodes, level, &upgrade, context.style);
     Ok(output)
 }
 
-fn describe_all(nodes: &[types::Node], level: Level, style: Style) -> String {
+fn describe_all(nodes: &[types::Node], level: Level, upgrade: &UpgradeState, style: Style) -> String {
     let mut table =
         Table::new(["node", "id", "state", "heard", "roles", "address", ">links", "joined", "release", ">level"]);
     for node in nodes {
@@ -239,7 +277,7 @@ fn describe_all(nodes: &[types::Node], level: Level, style: Style) -> String {
         ]);
     }
     let text = table.render_whole(style);
-    match next_level(nodes, level) {
+    match next_level(nodes, level, upgrade) {
         Some(next) => format!("{}\n\n{next}", text.trim_end()),
         None => text,
     }
@@ -283,7 +321,12 @@ mod tests {
             "id": 1, "name": "ams", "roles": ["control", "relay", "node"], "domain": FailureDomain::default(),
             "joined": 0, "advertised": address, "consumes": [], "serves": [],
         });
-        let text = describe_all(&[serde_json::from_value(node).unwrap()], Level(2), Style::default());
+        let text = describe_all(
+            &[serde_json::from_value(node).unwrap()],
+            Level(2),
+            &UpgradeState::default(),
+            Style::default(),
+        );
         assert!(text.contains(address), "{text}");
     }
 
@@ -302,7 +345,8 @@ mod tests {
             ([2, 2], 1, Some("postroad node raise-level")),
             ([2, 2], 2, None),
         ] {
-            let text = next_level(&[("ams", levels[0]), ("web", levels[1])].map(node), Level(level));
+            let text =
+                next_level(&[("ams", levels[0]), ("web", levels[1])].map(node), Level(level), &UpgradeState::default());
             assert_eq!(text.is_some(), expected.is_some(), "{text:?}");
             assert!(text.as_deref().unwrap_or_default().contains(expected.unwrap_or_default()), "{text:?}");
         }

@@ -5,6 +5,7 @@ mod interrupted;
 mod recover;
 mod refused;
 mod tutorial;
+mod unconfirmed;
 mod uninstall;
 mod upgrade;
 

@@ -1,11 +1,12 @@
 //! Raises the cluster's format level, either automatically on the leader after the waiting period, or immediately at an
 //! operator's request.
 
-use std::{sync::Arc, time::Duration};
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use postroad_cluster::{
     command::{Action, Command},
     control::releases::{self, Announcements},
+    id::NodeId,
     limits::REPORT_INTERVAL,
     refusal::Refusal,
     state::ClusterState,
@@ -100,5 +101,33 @@ impl ControlService {
             }
         }
         Ok((state.level, level))
+    }
+
+    /// Raises the level to `needed` and no further, without waiting for the `lost` nodes. They may run an older release,
+    /// so the caller must revoke them next.
+    ///
+    /// # Errors
+    ///
+    /// Returns `LEVEL_TOO_LOW` if another node is behind, or an error if the leader cannot be reached.
+    #[doc(hidden)]
+    pub async fn raise_level_without(&self, lost: &BTreeSet<NodeId>, needed: Level) -> Result<(), Refusal> {
+        let state = self.context.group().ok_or_else(client::not_control)?.state();
+        let mut level = state.level;
+        if level >= needed {
+            return Ok(());
+        }
+        let mut survivors = ClusterState::clone(&state);
+        survivors.nodes.retain(|node, _| !lost.contains(node));
+        let announced = heard_from_now_on(&self.context, &survivors).await;
+        while level < needed {
+            if releases::behind(&survivors, &announced, level.next()).is_some() {
+                survivors.level = level;
+                let message = format!("this needs format level {needed}, and the cluster is at level {level}");
+                return Err(releases::name_behind(&survivors, &announced, &message));
+            }
+            level = level.next();
+            self.propose(Action::LevelRaise { level, last_node: state.last_node }, None).await?;
+        }
+        Ok(())
     }
 }

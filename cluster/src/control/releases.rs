@@ -11,9 +11,9 @@ use serde::{Deserialize, Serialize};
 use crate::{
     id::NodeId,
     limits::{RELEASE_CHARS_MAX, REPORT_STALE},
-    printable::cleaned,
+    printable::{cleaned, some},
     refusal::{Refusal, code},
-    state::ClusterState,
+    state::{ClusterState, NodeRecord},
 };
 
 /// The maximum number of nodes listed in an error message. `node list` shows the rest.
@@ -81,10 +81,16 @@ pub fn merge(own: &mut Announcements, other: &Announcements) {
     }
 }
 
+/// The members that must support a level before it is raised. A placeholder for a lost node runs no release, and its
+/// new host can join only if it supports the cluster's level.
+fn members_with_host(state: &ClusterState) -> impl Iterator<Item = (&NodeId, &NodeRecord)> {
+    state.nodes.iter().filter(|(node, _)| !state.awaits_host(**node))
+}
+
 /// Returns a human-readable list of the members that are not known to support `level`, or `None` if all support it.
 #[must_use]
 pub fn behind(state: &ClusterState, announced: &Announcements, level: Level) -> Option<String> {
-    let behind = state.nodes.iter().filter_map(|(node, record)| match announced.get(node) {
+    let behind = members_with_host(state).filter_map(|(node, record)| match announced.get(node) {
         Some(Announced { release, .. }) if release.level < level => {
             Some(format!("{} (release {}, level {})", record.name, release.version, release.level))
         }
@@ -106,9 +112,30 @@ pub fn name_behind(state: &ClusterState, announced: &Announcements, message: &st
         let hint = "Raise the level; afterwards no node can go back to an earlier release: postroad node raise-level";
         return Refusal::new(code::LEVEL_TOO_LOW, format!("{message}; every node reads level {next}"), hint);
     };
-    let hint =
-        format!("Run {} on them, or remove those that are gone; then: postroad node raise-level", next.releases());
+    let mut unreachable = Vec::new();
+    let mut has_old_release = false;
+    for (node, record) in members_with_host(state) {
+        match announced.get(node) {
+            Some(announced) if announced.is_fresh() => has_old_release |= announced.release.level < next,
+            _ => unreachable.push(record.name.as_str()),
+        }
+    }
+    let hint = match &state.cluster {
+        Some(cluster) if !has_old_release => replacement_hint(cluster.as_str(), &unreachable),
+        _ => format!("Run {} on them, or remove those that are gone; then: postroad node raise-level", next.releases()),
+    };
     Refusal::new(code::LEVEL_TOO_LOW, format!("{message}; these nodes are behind: {names}"), hint)
+}
+
+/// Explains how to continue when unreachable nodes block an upgrade.
+#[doc(hidden)]
+#[must_use]
+pub fn replacement_hint(cluster: &str, unreachable: &[&str]) -> String {
+    let flags: String = unreachable.iter().take(NAMED_MAX).flat_map(|node| [" --off ", node, "=TARGET"]).collect();
+    format!(
+        "Start {}. If a host is permanently lost, replace it first: postroad recover {cluster}{flags}",
+        some(unreachable)
+    )
 }
 
 /// The announcements that one control node has received.

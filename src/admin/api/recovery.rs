@@ -16,7 +16,6 @@ use postroad_api::{
 };
 use postroad_cluster::{
     address::host_and_port,
-    capability::ClusterInfo as _,
     command::{Action, VerifierBytes, evidence::Finding},
     id::{Name, NodeId, Role},
     limits::TOKEN_LIFETIME_MAX,
@@ -126,7 +125,6 @@ impl ApiState {
             return Err(Failure::usage("no node is named"));
         }
         let (state, _) = self.state().await?;
-        state.check_level(Level(4))?;
         let Some(facts) = self.settled_facts().await else {
             let message = "only a leader can tell whether those hosts answer, and there is none";
             return Err(Refusal::new(code::NO_LEADER, message, "See the control nodes: postroad control list").into());
@@ -142,6 +140,8 @@ impl ApiState {
             }
             nodes.insert(node);
         }
+        // The declaration needs level 4, and a lost host would prevent the cluster from ever reaching it.
+        self.service()?.raise_level_without(&nodes, Level(4)).await?;
         self.propose(Action::NodesOff { nodes }).await?;
         Ok(data(json!({ "nodes": wanted.nodes })))
     }

@@ -7,6 +7,7 @@
 mod backup;
 mod clash;
 mod dns;
+pub(super) mod level;
 mod plan;
 mod shared_settings;
 mod workloads;

@@ -4,6 +4,7 @@
 //! until its next reload, and starts an ordinary update. Once that is over, the hosts' own programs follow.
 
 mod members;
+mod quorum;
 
 use std::{borrow::Cow, env::consts::ARCH, path::PathBuf, thread};
 
@@ -95,6 +96,7 @@ impl Command {
         let (status, _) = context.call(endpoint::UPDATE_PAGE.request())?;
         // An update that is under way may just be replacing the leader.
         let roster = patiently(|| steps::roster(&hosts.client))?;
+        quorum::check(&hosts.client, &roster, &inspected, &self.skip, release)?;
         let members = Members::find(&roster, &inspected, &self.skip, &programs, release)?;
         let update = choose_update(status.run.as_ref(), &members, release)?;
         let planned = replacements(&members, &[], &programs, release);

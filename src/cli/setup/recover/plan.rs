@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use postroad_api::{endpoint, status::workload::WorkloadStatus};
+use postroad_api::{endpoint, status::workload::WorkloadStatus, types::Node};
 use postroad_client::{Client, ssh::Target};
 use postroad_cluster::{
     command::highest_role,
@@ -17,7 +17,7 @@ use postroad_host::output::{
 };
 use postroad_trust::Fingerprint;
 
-use super::{backup::OpenedBackup, clash};
+use super::{backup::OpenedBackup, clash, level};
 use crate::cli::setup::{
     fitness::unfit,
     inputs::{DesiredCluster, EnrolledNode, InspectedHost, Roster},
@@ -67,6 +67,8 @@ pub(super) struct ClusterView {
     voters: Vec<String>,
     has_leader: bool,
     level: Level,
+    /// What the nodes have reported. A backup has no reports.
+    nodes: Vec<Node>,
     workloads: Vec<WorkloadStatus>,
     /// When the backup was taken, if this is from one.
     taken: Option<WallTime>,
@@ -85,7 +87,8 @@ impl ClusterView {
             voters: control.voters().map(|member| member.name.clone()).collect(),
             has_leader: list.nodes.iter().any(|node| node.alive.is_some()),
             level: list.level,
-            node_ids: list.nodes.into_iter().map(|node| (node.name, node.id)).collect_map(),
+            node_ids: list.nodes.iter().map(|node| (node.name.clone(), node.id)).collect_map(),
+            nodes: list.nodes,
             workloads: page.workloads,
             ..Self::default()
         })
@@ -166,12 +169,8 @@ impl RecoveryPlan {
                 declared.push(node.clone());
             }
         }
-        if view.level < Level(4) {
-            let message = format!("this command needs format level 4, and {cluster} is at level {}", view.level);
-            let hint = "Recover by hand, as the reference of recovery describes, and then upgrade";
-            return Err(Refusal::new(code::LEVEL_TOO_LOW, message, hint).into());
-        }
         let named: Vec<Name> = all.iter().map(|lost_node| lost_node.node.clone()).collect();
+        level::check(view.level, &view.nodes, &named, view.taken.is_some())?;
         let vacant =
             all.iter().filter(|lost_node| lost_node.target.is_none()).map(|lost_node| lost_node.node.clone()).collect();
         let unseen = in_context
@@ -245,6 +244,7 @@ impl RecoveryPlan {
         if !self.unchecked.is_empty() {
             sentences.push(format!("Your context lacks {}, so ssh has not looked for them.", list(&self.unchecked)));
         }
+        sentences.extend(level::describe(view.level));
         if let Strategy::SoleSurvivor { target, .. } = &self.strategy {
             sentences.push(format!(
                 "The node on {target} restarts as the only control node. Changes that only the others knew are lost."

@@ -31,7 +31,7 @@ pub(super) struct Members<'a> {
     pub(super) notes: Vec<String>,
 }
 
-fn is_host_of(host: &InspectedHost, roster: &Roster, node: &str) -> bool {
+pub(super) fn is_host_of(host: &InspectedHost, roster: &Roster, node: &str) -> bool {
     let Ok(Some(member)) = host.facts.membership() else { return false };
     member.fingerprint == roster.fingerprint && member.name.as_str() == node
 }
