@@ -1,6 +1,7 @@
 //! From empty servers to a site, from a laptop that runs no node: with a real sshd, systemd and Docker, and Pebble.
 
 mod deploy_key;
+mod django;
 mod interrupted;
 mod recover;
 mod refused;
