@@ -108,8 +108,8 @@ enum Verb {
     #[command(after_help = "Example: postroad node raise-level --yes\n\n\
                             The format level decides which releases can read the cluster's data. Until the level \
                             rises, any node can go back to its previous release, and features of the next level are \
-                            refused. After a manual upgrade, the level rises automatically a day after the last node was \
-                            upgraded. It cannot be lowered.")]
+                            refused. After a manual upgrade, the level rises automatically a day after the last \
+                            node was upgraded. It cannot be lowered.")]
     RaiseLevel {
         /// Do not ask for confirmation
         #[arg(long)]

@@ -103,8 +103,8 @@ impl ControlService {
         Ok((state.level, level))
     }
 
-    /// Raises the level to `needed` and no further, without waiting for the `lost` nodes. They may run an older release,
-    /// so the caller must revoke them next.
+    /// Raises the level to `needed` and no further, without waiting for the `lost` nodes. They may run an older
+    /// release, so the caller must revoke them next.
     ///
     /// # Errors
     ///

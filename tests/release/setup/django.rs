@@ -1,5 +1,5 @@
-//! The tutorial's setup with Django and PostgreSQL: a volume, `--build` and no standby. The host is lost 15 deploys after
-//! the last backup, so the only images that survive are those in the backup.
+//! The tutorial's setup with Django and PostgreSQL: a volume, `--build` and no standby. The host is lost 15 deploys
+//! after the last backup, so the only images that survive are those in the backup.
 
 use std::process::Command;
 

@@ -52,8 +52,8 @@ impl<'a> Images<'a> {
         if let Prepared::Failed { reason } = self.state(node)? { Some(reason) } else { None }
     }
 
-    /// A node's report that it found no source for an image, unless waiting could still help. `hosts` are the workload's
-    /// reachable hosts.
+    /// A node's report that it found no source for an image, unless waiting could still help. `hosts` are the
+    /// workload's reachable hosts.
     pub(super) fn missing_source(self, node: NodeId, hosts: &BTreeSet<NodeId>) -> Option<&'a str> {
         let restores = &self.record.restores;
         if restores.is_awaited || restores.current.is_some() {
