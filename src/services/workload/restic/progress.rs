@@ -15,16 +15,50 @@ use tokio::{task::spawn_blocking, time::sleep};
 /// A run that moves less than this within its time limit is stalled. Refreshing a lock takes a few KiB.
 const PROGRESS_BYTES_MIN: u64 = 64 << 10;
 
-/// How often the counters are read within the time limit.
-const SAMPLES: u32 = 4;
+/// How often the counters are read within the time limit. An abort comes up to one such interval late.
+const SAMPLES: u32 = 24;
 
-/// The bytes that a process has passed through system calls, and that it has had read from disks. The latter covers a
-/// walk over files that have not changed.
-fn moved_by(pid: u32) -> Option<u64> {
-    let counters = fs::read_to_string(format!("/proc/{pid}/io")).ok()?;
-    let counters = counters.lines().filter_map(|line| line.split_once(": "));
-    let wanted = counters.filter(|(name, _)| ["rchar", "wchar", "read_bytes"].contains(name));
-    wanted.map(|(_, value)| value.parse::<u64>().ok()).sum()
+/// What the kernel has counted for some processes.
+#[derive(Clone, Copy, Debug, Default)]
+struct Counters {
+    /// The bytes that passed through system calls.
+    transferred: u64,
+    /// The bytes that were read from disks. This covers a walk over files that have not changed.
+    read_from_disk: u64,
+    major_faults: u64,
+}
+
+impl Counters {
+    fn read(pid: u32) -> Option<Self> {
+        let io = fs::read_to_string(format!("/proc/{pid}/io")).ok()?;
+        let counter = |name: &str| io.lines().find_map(|line| line.strip_prefix(name)?.parse::<u64>().ok());
+        let stat = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
+        Some(Self {
+            transferred: counter("rchar: ")?.saturating_add(counter("wchar: ")?),
+            read_from_disk: counter("read_bytes: ")?,
+            major_faults: stat.rsplit_once(") ")?.1.split(' ').nth(9)?.parse().ok()?,
+        })
+    }
+
+    const fn plus(self, other: Self) -> Self {
+        Self {
+            transferred: self.transferred.saturating_add(other.transferred),
+            read_from_disk: self.read_from_disk.saturating_add(other.read_from_disk),
+            major_faults: self.major_faults.saturating_add(other.major_faults),
+        }
+    }
+
+    /// The bytes of progress between two samples.
+    ///
+    /// A host that is short of memory evicts the pages of an idle restic, which then reads its own code from the disk
+    /// again. The kernel does not count those bytes separately, so disk reads next to a page fault are ignored.
+    const fn progress_since(self, before: Self) -> u64 {
+        let transferred = self.transferred.abs_diff(before.transferred);
+        if self.major_faults != before.major_faults {
+            return transferred;
+        }
+        transferred.saturating_add(self.read_from_disk.abs_diff(before.read_from_disk))
+    }
 }
 
 /// The process with its descendants, because `restic` may be a script that starts the real program.
@@ -45,24 +79,26 @@ fn family_of(pid: u32) -> Vec<u32> {
     family
 }
 
-fn moved_by_family(pid: u32) -> Option<u64> {
-    let descendants: u64 = family_of(pid).into_iter().skip(1).filter_map(moved_by).sum();
-    Some(moved_by(pid)?.saturating_add(descendants))
+fn counters_of_family(pid: u32) -> Option<Counters> {
+    Some(family_of(pid).into_iter().skip(1).filter_map(Counters::read).fold(Counters::read(pid)?, Counters::plus))
 }
 
 /// Returns once the process has made no progress for `limit`. `printed` counts its output, which is not progress.
 pub(super) async fn stalled(pid: u32, printed: &AtomicU64, limit: Duration) {
-    let mut at_last_progress = 0;
+    let mut before = Counters::default();
+    let mut moved = 0_u64;
     let mut idle_samples = 0;
     while idle_samples < SAMPLES {
         sleep(limit / SAMPLES).await;
-        let Ok(Some(moved)) = spawn_blocking(move || moved_by_family(pid)).await else {
+        let Ok(Some(mut counters)) = spawn_blocking(move || counters_of_family(pid)).await else {
             tracing::warn!(pid, "restic's I/O counters are unreadable, so this run is not aborted if it stalls");
             return pending().await;
         };
-        let moved = moved.saturating_sub(printed.load(Ordering::Relaxed));
-        if moved.abs_diff(at_last_progress) >= PROGRESS_BYTES_MIN {
-            at_last_progress = moved;
+        counters.transferred = counters.transferred.saturating_sub(printed.load(Ordering::Relaxed));
+        moved = moved.saturating_add(counters.progress_since(before));
+        before = counters;
+        if moved >= PROGRESS_BYTES_MIN {
+            moved = 0;
             idle_samples = 0;
         } else {
             idle_samples += 1;
@@ -75,6 +111,16 @@ mod tests {
     use tokio::{process::Command, time::timeout};
 
     use super::*;
+
+    /// The counters of restic 0.14 during an upload to a frozen server, on a host that was short of memory.
+    #[test]
+    fn paging_in_the_program_is_not_progress() {
+        let before = Counters { transferred: 85_305_762, read_from_disk: 110_592, major_faults: 0 };
+        let paged_in = Counters { read_from_disk: 847_872, major_faults: 2, ..before };
+        assert_eq!(paged_in.progress_since(before), 0);
+        let walked = Counters { major_faults: 0, ..paged_in };
+        assert!(walked.progress_since(before) >= PROGRESS_BYTES_MIN);
+    }
 
     #[tokio::test]
     async fn only_a_process_that_moves_no_data_is_stalled() {
