@@ -3,12 +3,17 @@
 //! restic alone reads the standby's files just after Postroad has backed them up, under the same load, into a repository
 //! on the same disk. Postroad's times are those of its commands, so they include the fresh copy, the removal of old
 //! snapshots, and for a restore the saving of the present files, the stop and the start.
+//!
+//! Postroad's backups also include `restic check`. Its cost is measured last, on Postroad's repository and without load.
 
 use std::{
+    fs,
+    path::Path,
     thread::sleep,
     time::{Duration, Instant},
 };
 
+use postroad_cluster::workload::limits::VERIFY_DAYS_DEFAULT;
 use postroad_test_support::{
     backups::Storage,
     bench::report::{Report, Table},
@@ -17,12 +22,15 @@ use postroad_test_support::{
 use serde_json::json;
 
 use super::{
-    OWNER, Pair, STANDBY,
+    MB, OWNER, Pair, STANDBY,
     database::{SCALE, endless_load, install},
 };
 
 /// How long `pgbench` changes the data before the later backup, and again before the restore.
 const CHANGING: Duration = Duration::from_secs(30);
+
+/// How many parts of the default rotation are timed.
+const TIMED_PARTS: u32 = 5;
 
 fn seconds<T>(work: impl FnOnce() -> T) -> f64 {
     let began = Instant::now();
@@ -69,4 +77,35 @@ pub(super) fn run(report: &mut Report, divisor: usize) {
     for (what, own, alone) in rows {
         report.goal(&format!("{what} against restic alone"), own / alone, 1.3, " times");
     }
+    report_verification(report, &storage);
+}
+
+/// One check reads only the pack files whose ids fall into its part, so the nightly cost is the mean of several parts.
+fn report_verification(report: &mut Report, storage: &Storage) {
+    let check = |option: Option<String>| {
+        seconds(|| {
+            let output = storage.restic(Some("app")).args(["check", "--quiet"]).args(option).output().unwrap();
+            assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+        })
+    };
+    let stored = pack_megabytes(&Path::new(&storage.location).join("workload-app/data"));
+    let parts = (1..=TIMED_PARTS).map(|part| check(Some(format!("--read-data-subset={part}/{VERIFY_DAYS_DEFAULT}"))));
+    let nightly = parts.sum::<f64>() / f64::from(TIMED_PARTS);
+    let rows = [
+        (0, check(None), 0.0),
+        (VERIFY_DAYS_DEFAULT, nightly, stored / f64::from(VERIFY_DAYS_DEFAULT)),
+        (1, check(Some("--read-data-subset=1/1".to_owned())), stored),
+    ];
+    let mut table = Table::new(["--verify-days", "time per night", "data read per night"]);
+    for (days, time, read) in rows {
+        table.row([days.to_string(), format!("{time:.1} s"), format!("{read:.1} MB")]);
+    }
+    let json = rows.map(|(days, time, read)| json!({ "verify_days": days, "seconds": time, "read_mb": read }));
+    report.part("verification", "\nVerification after each backup", &table, json!(json));
+}
+
+fn pack_megabytes(data: &Path) -> f64 {
+    let directories = fs::read_dir(data).unwrap();
+    let packs = directories.flat_map(|directory| fs::read_dir(directory.unwrap().path()).unwrap());
+    packs.map(|pack| pack.unwrap().metadata().unwrap().len()).sum::<u64>() as f64 / MB
 }
