@@ -45,6 +45,7 @@ pub(super) fn list(page: &BackupPage, style: Style) -> String {
         let verified = match backup.verified {
             _ if backup.damage.is_some() => "damaged".to_owned(),
             Some(time) => relative_time(time, page.now),
+            None if page.verify_days.is_none() => "unknown".to_owned(),
             None => "never".to_owned(),
         };
         if let Some(last) = &backup.last {
@@ -71,28 +72,29 @@ pub(super) fn list(page: &BackupPage, style: Style) -> String {
         if let Some(obstacle) = &backup.obstacle {
             remarks.push(format!("{subject}: no backup begins, since {obstacle}"));
         }
-        remarks.extend(failure(workload, backup));
-        remarks.extend(damage(workload, backup));
+        remarks.extend(problems(workload, backup));
     }
     if !table.is_empty() {
         lines.push(table.render_whole(style).trim_end().to_owned());
+    }
+    if page.location.is_some() && page.verify_days.is_none() {
+        lines.push("Verification is recorded from format level 5. To see the level: postroad node list".to_owned());
     }
     lines.extend(remarks);
     lines.extend(warnings(page, Scope::All));
     lines.join("\n")
 }
 
-/// Why the latest try has failed, and on a second line what to do.
-fn failure(workload: Option<&Name>, backup: &BackupStatus) -> Option<String> {
-    let failure = backup.failure.as_ref()?;
-    let remedy = failure.remedy(workload);
-    Some(format!("the backup of {} has failed on {}: {}\n  {remedy}", subject(workload), failure.node, failure.reason))
-}
-
-/// What a check found, and on a second line what to do.
-fn damage(workload: Option<&Name>, backup: &BackupStatus) -> Option<String> {
-    let damage = backup.damage.as_ref()?;
-    Some(format!("{}\n  {}", damage.summary(&subject(workload)), damage.remedy(workload, backup.failure.is_some())))
+/// Why the latest try failed and what a check found, and on the last line what to do.
+fn problems(workload: Option<&Name>, backup: &BackupStatus) -> Vec<String> {
+    let subject = subject(workload);
+    let mut lines = Vec::new();
+    if let Some(failure) = &backup.failure {
+        lines.push(format!("the backup of {subject} has failed on {}: {}", failure.node, failure.reason));
+    }
+    lines.extend(backup.damage.as_ref().map(|damage| damage.summary(&subject)));
+    lines.extend(backup.remedy(workload).map(|remedy| format!("  {remedy}")));
+    lines
 }
 
 /// What `backups repair` asks the operator to confirm.
@@ -145,16 +147,19 @@ pub(super) fn results(page: &BackupPage, scope: Scope<'_>, outcome: Outcome) -> 
         if backup.is_requested {
             let why = backup.obstacle.as_ref().map(|obstacle| format!(", since {obstacle}")).unwrap_or_default();
             lines.push(format!("the backup of {subject} has not ended yet{why}"));
-        } else if let Some(failure) = failure(workload, backup) {
-            lines.push(failure);
-        } else if let Some(last) = &backup.last
+            // Its failure is that of an earlier try.
+            lines.extend(problems(workload, &BackupStatus { failure: None, ..backup.clone() }));
+            continue;
+        }
+        if let Some(last) = &backup.last
+            && backup.failure.is_none()
             && backup.damage.as_ref().is_none_or(|damage| damage.is_located)
         {
             let took = duration(Duration::from_secs(last.took_seconds.max(1)));
             let sizes = format!("{}, with {} added to the storage", bytes(last.bytes), bytes(last.added_bytes));
             lines.push(format!("{subject} is backed up: {sizes} by {} in {took}", last.node));
         }
-        lines.extend(damage(workload, backup));
+        lines.extend(problems(workload, backup));
     }
     let why = match outcome {
         Outcome::Superseded => Some("Another command has turned backups off, or removed the workload"),
@@ -202,7 +207,8 @@ mod tests {
         let last = json!({ "age_seconds": 7_200, "bytes": 2_048, "added_bytes": 9, "node": "a", "took_seconds": 3 });
         let failure = json!({ "cause": "full", "reason": "no space left", "node": "b" });
         let page = json!({
-            "location": "/mnt/backups", "at": "02:00", "cluster": { "last": last, "next": 3_600_000 },
+            "location": "/mnt/backups", "at": "02:00", "verify_days": 30,
+            "cluster": { "last": last, "next": 3_600_000 },
             "workloads": {
                 "mail": { "is_requested": true, "obstacle": "its data is being restored" },
                 "shop": { "last": last, "failure": failure, "next": 600_000 },
@@ -226,6 +232,22 @@ mod tests {
             assert!(lines.iter().any(|line| line == expected), "{expected} is not in\n{text}");
         }
         assert!(list(&BackupPage::default(), Style::default()).ends_with("backups set LOCATION --key-file FILE"));
+    }
+
+    #[test]
+    fn a_cluster_that_cannot_record_checks_does_not_claim_that_none_has_run() {
+        let text = list(&BackupPage { verify_days: None, ..page() }, Style::default());
+        assert!(!text.contains("never") && text.contains("format level 5"), "{text}");
+    }
+
+    #[test]
+    fn a_failed_repair_recommends_one_command() {
+        for cause in ["other", "full"] {
+            let backup = json!({ "failure": { "cause": cause }, "damage": { "is_located": false } });
+            let page = serde_json::from_value(json!({ "workloads": { "shop": backup } })).unwrap();
+            let text = results(&page, Scope::All, Outcome::Failed);
+            assert!(text.matches("postroad ").count() == 1 && text.ends_with("backups repair shop"), "{text}");
+        }
     }
 
     #[test]

@@ -55,13 +55,21 @@ pub fn compare_with_repositories(client: &Client, page: &mut BackupPage) -> Resu
                  run{argument}"
             )),
             Ok(_) => {}
-            Err(failure) => warnings.push(format!(
-                "the last backup of {subject} may no longer exist, because its repository could not be read: {}",
-                failure.message
-            )),
+            Err(failure) => warnings.extend(unreadable_warning(&subject, &failure)),
         }
     }
     Ok(warnings)
+}
+
+/// A node that is too old to list a repository says nothing about its backups.
+fn unreadable_warning(subject: &str, failure: &Failure) -> Option<String> {
+    if jobs::is_too_old(failure) {
+        return None;
+    }
+    Some(format!(
+        "the last backup of {subject} may no longer exist, because its repository could not be read: {}",
+        failure.message
+    ))
 }
 
 /// If the repository does not have the last backup, puts its newest one in that place and returns true.
@@ -173,6 +181,13 @@ mod tests {
                 ids.iter().map(|id| ListedBackup { snapshot: (*id).to_owned(), ..ListedBackup::default() }).collect();
             assert_eq!(replace_missing_last(&mut backup, &listed, WallTime(0)), ids.len() < 2);
             assert_eq!(backup.last.as_ref().map(|last| last.snapshot.as_str()), expected);
+        }
+    }
+
+    #[test]
+    fn a_node_that_is_too_old_to_list_backups_casts_no_doubt_on_them() {
+        for (code, has_warning) in [("NODE_TOO_OLD", false), ("LEVEL_TOO_LOW", false), ("BACKUP_REPOSITORY", true)] {
+            assert_eq!(unreadable_warning("the cluster", &Failure::refused(code, "")).is_some(), has_warning, "{code}");
         }
     }
 

@@ -98,7 +98,7 @@ pub(super) struct Restic {
 struct Call<'a> {
     words: Vec<OsString>,
     pace: Pace,
-    /// Where relative paths begin.
+    /// Where relative paths begin. Its parent gets the temporary files, because the node's disk may be too small.
     directory: Option<&'a Path>,
     input: &'a [u8],
 }
@@ -234,7 +234,8 @@ impl Restic {
         command.envs(&self.variables);
         // With a home of its own, restic finds no credentials of the node's user.
         command.env("PATH", search_path()).env("TZ", "UTC").env("HOME", &own);
-        command.env("RESTIC_CACHE_DIR", own.join("cache")).env("TMPDIR", own.join("tmp"));
+        let temporary = call.directory.and_then(Path::parent).map_or_else(|| own.join("tmp"), Path::to_owned);
+        command.env("RESTIC_CACHE_DIR", own.join("cache")).env("TMPDIR", temporary);
         command.env("RESTIC_REPOSITORY", repository_with_login(&self.repository, &self.variables));
         command.env("RESTIC_PASSWORD", OsStr::from_bytes(self.password.expose()));
         command
@@ -417,7 +418,7 @@ impl Restic {
         let call = Call::new(Pace::Awaited, &["ls", "--json", "--no-lock", checked_id(snapshot)?]);
         let mut listing = Listing::default();
         let ended = self.run(&call, |line: &[u8]| listing.add(line)).await?;
-        self.require_success(&ended)?;
+        self.require_readable(&ended)?;
         listing.finish()
     }
 
@@ -430,7 +431,7 @@ impl Restic {
             bytes.extend_from_slice(&line[..line.len().min(room)]);
         };
         let ended = self.run(&call, keep_first).await?;
-        self.require_success(&ended)?;
+        self.require_readable(&ended)?;
         Ok(bytes)
     }
 
@@ -444,7 +445,7 @@ impl Restic {
         if self.release >= EXCLUDES_ATTRIBUTES {
             call = call.with("--exclude-xattr=security.selinux");
         }
-        self.ask(call.with("--target").with(target)).await.map(drop)
+        self.require_readable(&self.run_for_answer(&call.with("--target").with(target)).await?.0)
     }
 }
 

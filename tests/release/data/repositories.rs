@@ -127,9 +127,22 @@ fn a_repair_deletes_only_the_backups_whose_data_is_gone_for_good() {
     assert!(list["moments"][0]["is_damaged"].is_null() && list["moments"][2]["is_damaged"] == true, "{list}");
 
     site.hosts().say(0, "backups repair app").failed(3, "NOT_CONFIRMED");
-    site.hosts().say(0, "backups repair app --yes").done();
+    let repair = site.hosts().say(0, "backups repair app --yes").done();
+    let deleted = list["moments"][2]["id"].as_str().unwrap();
+    assert!(repair["workloads"]["app"]["last"]["warning"].to_string().contains(deleted), "{repair}");
     assert_eq!(site.hosts().say(0, "workload restore app").done()["moments"].as_array().unwrap().len(), 3);
     site.assert_healthy_and_restorable();
+}
+
+#[test]
+fn a_restore_that_needs_a_lost_pack_recommends_an_older_backup_and_a_repair() {
+    for restic in ["restic", "restic-newest"] {
+        let Some(site) = Site::start(restic) else { return };
+        fs::remove_file(site.largest_pack()).unwrap();
+        let restore = site.hosts().say(0, "workload restore app --at latest --to /srv/restored");
+        let advice = ["older backup", "postroad backups repair app"];
+        assert!(advice.iter().all(|words| restore.text.contains(words)), "{restic}: {}", restore.text);
+    }
 }
 
 #[test]

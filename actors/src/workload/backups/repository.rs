@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use postroad_api::status::workload::restore::Moment;
 use postroad_cluster::workload::backup::{
     BackupCause, BackupError, BackupResult, MadeBackup, Maintenance, history, is_same_snapshot,
     lineage::Writer,
@@ -53,7 +54,11 @@ impl OpenRepository {
             Some(maintenance) => maintenance.part,
             None => DataPart::in_rotation(made.taken.0 / DAY_MS, None),
         };
-        let outcome = self.verify(&made.snapshot, part).await;
+        let mut deleted = Vec::new();
+        let outcome = self.verify(&made.snapshot, part, &mut deleted).await;
+        if !deleted.is_empty() {
+            add_warning(&mut made, &format!("the repair deleted these damaged backups: {}", deleted.join(", ")));
+        }
         // In a damaged repository, an old snapshot may be the only intact one. A failure is only a warning, because the
         // storage may be set up to forbid deletions.
         if !matches!(outcome, CheckOutcome::Damaged(_))
@@ -104,8 +109,9 @@ impl OpenRepository {
         self.maintenance.as_ref()?.held.as_deref()
     }
 
-    /// Checks the repository. With a requested repair, it deletes the snapshots that the upload did not make complete.
-    async fn verify(&self, newest: &str, part: Option<DataPart>) -> CheckOutcome {
+    /// Checks the repository. With a requested repair, it deletes the snapshots that the upload did not make complete,
+    /// and adds their ids to `deleted`.
+    async fn verify(&self, newest: &str, part: Option<DataPart>, deleted: &mut Vec<String>) -> CheckOutcome {
         let mut damage = match self.check(part).await {
             CheckOutcome::Damaged(damage) => damage,
             outcome => return outcome,
@@ -118,10 +124,11 @@ impl OpenRepository {
             if self.held().is_some_and(|held| is_same_snapshot(held, &snapshot)) {
                 continue;
             }
-            if let Err(error) = self.store.forget(self.repository.clone(), snapshot).await {
+            if let Err(error) = self.store.forget(self.repository.clone(), snapshot.clone()).await {
                 damage.reason = format!("the repair failed: {}", error.reason);
                 return CheckOutcome::Damaged(damage);
             }
+            deleted.push(Moment::id_of_backup(&snapshot));
         }
         self.check(part).await
     }

@@ -36,6 +36,7 @@ pub struct BackupPage {
     /// When the nightly backups begin, as `HH:MM` in UTC.
     pub at: Option<String>,
     /// The number of nightly checks that together read all data. Zero means that they check only the structure.
+    /// It is missing below format level 5, where the results of checks are not recorded.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub verify_days: Option<u32>,
     /// The backups of the cluster's own state.

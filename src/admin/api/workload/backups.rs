@@ -165,7 +165,7 @@ impl ApiState {
             let ClusterBackups { location, at, verify_days, cluster } = *backups;
             page.location = Some(location);
             page.at = Some(at);
-            page.verify_days = Some(verify_days);
+            page.verify_days = state.check_level(Level(5)).is_ok().then_some(verify_days);
             page.cluster = Some(cluster);
         }
         for workload in workloads {

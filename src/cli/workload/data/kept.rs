@@ -80,11 +80,12 @@ fn describe_backup(name: &Name, backup: &BackupStatus, style: Style, line: &mut 
     }
     if let Some(damage) = &backup.damage {
         line("trouble", style.warning(damage.summary(name.as_str())));
-        line("next", damage.remedy(Some(name), backup.failure.is_some()));
     }
     if let Some(failure) = &backup.failure {
         line("trouble", style.warning(format!("its backup has failed on {}: {}", failure.node, failure.reason)));
-        line("next", failure.remedy(Some(name)));
+    }
+    if let Some(remedy) = backup.remedy(Some(name)) {
+        line("next", remedy);
     }
 }
 

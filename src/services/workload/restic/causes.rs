@@ -216,8 +216,12 @@ pub(super) fn is_about_opening(line: &str) -> bool {
 /// Whether restic will repeat a request that can only fail again.
 pub(super) fn is_retry_in_vain(line: &str) -> bool {
     // Before 0.17, restic tries for most of a minute to read each pack file that is gone.
-    let is_pack_missing = line.starts_with("Load(<data/") && ABSENT.phrases.iter().any(|phrase| line.contains(phrase));
-    is_retry(line) && (is_pack_missing || recognize(line).is_some_and(|known| known.cause != BackupCause::Unreachable))
+    is_retry(line)
+        && (is_pack_missing(line) || recognize(line).is_some_and(|known| known.cause != BackupCause::Unreachable))
+}
+
+pub(super) fn is_pack_missing(line: &str) -> bool {
+    line.contains("Load(<data/") && ABSENT.phrases.iter().any(|phrase| line.contains(phrase))
 }
 
 fn recognize(line: &str) -> Option<&'static Known> {

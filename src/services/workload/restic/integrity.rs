@@ -85,7 +85,27 @@ fn found_damage(ended: &Ended, secrets: Vec<String>) -> Option<Damage> {
     })
 }
 
+/// Whether a snapshot could not be read because the repository has lost or corrupted some of its data.
+fn shows_damaged_snapshot(ended: &Ended) -> bool {
+    // Once the index is rebuilt, restic no longer looks for the pack file.
+    let is_loss = |line: &String| causes::is_pack_missing(line) || line.contains("Unknown blob ");
+    shows_damage(ended) || ended.errors.iter().any(is_loss)
+}
+
 impl Restic {
+    /// Like [`Self::require_success`], for a call that reads a snapshot in order to restore it.
+    pub(super) fn require_readable(&self, ended: &Ended) -> Result<(), BackupError> {
+        if ended.has_succeeded() || !shows_damaged_snapshot(ended) {
+            return self.require_success(ended);
+        }
+        let what = "that backup is damaged, because the storage has lost or corrupted some of its data";
+        let advice = format!(
+            "Restore an older backup. Afterwards, remove the damaged ones: postroad backups repair {}",
+            self.host
+        );
+        Err(failure(BackupCause::Other, what, &advice))
+    }
+
     /// Checks the repository's structure, and reads one part of its data.
     pub(in crate::workload) async fn verify(&self, part: Option<DataPart>) -> Result<Option<Damage>, BackupError> {
         let mut call = Call::new(Pace::Background, &["check", "--quiet"]);

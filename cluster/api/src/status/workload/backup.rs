@@ -173,6 +173,19 @@ impl BackupStatus {
         incomplete.any(|damaged| is_same_snapshot(damaged, snapshot))
     }
 
+    /// The one next step for the failure and the damage together, or `None` if there is neither.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn remedy(&self, workload: Option<&Name>) -> Option<String> {
+        let Some(failure) = &self.failure else { return Some(self.damage.as_ref()?.remedy(workload, false)) };
+        Some(match &self.damage {
+            Some(damage) if damage.needs_repair(true) => failure.remedy_with("repair", workload),
+            // A backup that the check found incomplete fails with this cause, and leaves nothing to fix first.
+            Some(damage) if failure.cause == BackupFault::Other => damage.remedy(workload, true),
+            Some(_) | None => failure.remedy(workload),
+        })
+    }
+
     /// The age of the last backup, in a few words.
     #[must_use]
     pub fn summary(&self) -> String {
@@ -231,11 +244,15 @@ impl DamageStatus {
     #[must_use]
     pub fn remedy(&self, workload: Option<&Name>, has_last_try_failed: bool) -> String {
         let name = workload.map(|name| format!(" {name}")).unwrap_or_default();
-        if self.is_located && (has_last_try_failed || self.incomplete.is_empty()) {
-            format!("Upload what is missing, and verify again: postroad backups run{name}")
-        } else {
+        if self.needs_repair(has_last_try_failed) {
             format!("Make a complete backup, and delete the damaged ones: postroad backups repair{name}")
+        } else {
+            format!("Upload what is missing, and verify again: postroad backups run{name}")
         }
+    }
+
+    const fn needs_repair(&self, has_last_try_failed: bool) -> bool {
+        !self.is_located || !(has_last_try_failed || self.incomplete.is_empty())
     }
 }
 
@@ -243,10 +260,15 @@ impl BackupFailureStatus {
     /// What to do. Without a workload, the backup was that of the cluster's own state.
     #[must_use]
     pub fn remedy(&self, workload: Option<&Name>) -> String {
+        self.remedy_with("run", workload)
+    }
+
+    /// `verb` is the verb of `postroad backups` that tries again.
+    fn remedy_with(&self, verb: &str, workload: Option<&Name>) -> String {
         let node = &self.node;
         let again = match workload {
-            Some(name) => format!("postroad backups run {name}"),
-            None => "postroad backups run".to_owned(),
+            Some(name) => format!("postroad backups {verb} {name}"),
+            None => format!("postroad backups {verb}"),
         };
         let set = "postroad backups set LOCATION --key-file FILE";
         match self.cause {
