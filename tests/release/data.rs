@@ -12,3 +12,4 @@ mod promotions;
 mod repositories;
 mod restores;
 mod shop;
+mod small_disks;

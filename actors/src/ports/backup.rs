@@ -72,7 +72,14 @@ pub trait BackupStore: Send + Sync + fmt::Debug + 'static {
     fn fetch(&self, repository: Repository, snapshot: String, data: WantedData) -> BackupFuture<Arc<dyn Files>>;
 
     /// The same with all that the snapshot contains, whichever roots the workload has now. Returns those roots too.
-    fn fetch_all(&self, repository: Repository, snapshot: String, data: WantedData) -> BackupFuture<Download>;
+    /// The download may use the disk of `target`, the directory into which the files will be written.
+    fn fetch_all(
+        &self,
+        repository: Repository,
+        snapshot: String,
+        data: WantedData,
+        target: String,
+    ) -> BackupFuture<Download>;
 }
 
 #[derive(Clone, Debug)]

@@ -4,7 +4,7 @@ use std::{fmt, sync::Arc};
 
 use postroad_cluster::{
     id::Name,
-    workload::{data::DataRoot, record::ProgramSpec},
+    workload::{archivist::view::RestoreSpace, data::DataRoot, record::ProgramSpec},
 };
 pub use postroad_copier::ports::Pending;
 use postroad_copier::{Error, files::Files, ports::Threads};
@@ -34,6 +34,18 @@ pub trait DataHost: Send + Sync + fmt::Debug + 'static {
 
     /// Deletes what a backup or restore left in the workload's scratch directory.
     fn clear_scratch(&self, workload: Name) -> Pending<Result<(), Error>>;
+
+    /// The free space in which a restore can be staged. `None` if it cannot be measured now.
+    #[doc(hidden)]
+    fn restore_space(&self, _wanted: WantedData) -> Pending<Option<RestoreSpace>> {
+        Box::pin(std::future::ready(None))
+    }
+
+    /// Whether one disk has space for two copies of the current files.
+    #[doc(hidden)]
+    fn has_ample_space(&self, _wanted: WantedData) -> Pending<bool> {
+        Box::pin(std::future::ready(true))
+    }
 
     /// The restic backend on this host. Its calls return an error if restic is not installed.
     fn backups(&self) -> Option<Arc<dyn BackupStore>>;

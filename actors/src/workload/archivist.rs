@@ -221,7 +221,10 @@ impl Workloads {
                 dropped: DroppedCopies {
                     for_space: state.kept.dropped_for_space,
                     at_limit: state.kept.dropped_at_limit,
+                    incomplete: state.kept.dropped_incomplete,
                 },
+                dropped_by_promotion: state.dropped_by_promotion.clone(),
+                restore_space: state.restore_space,
             };
             reports.insert(workload, report);
         }

@@ -2,11 +2,13 @@
 //!
 //! - `jobs`: calls the copier
 //! - `copy_check`: detects that a standby's copy was deleted
+//! - `space_check`: detects that a promotion or a restore would be short of disk space
 //! - `start_check`: detects that a standby could not start the program
 //! - `writers`: freezes the processes that write the data for a copy, and waits for them to exit for a move
 
 mod copy_check;
 mod jobs;
+mod space_check;
 mod start_check;
 mod writers;
 
@@ -162,6 +164,8 @@ impl EffectHandler<Custodian> for CustodianHandler {
         self.watch_views(me);
         me.spawn(copy_check::repeat(self.runner.clone(), me.clone()));
         me.spawn(start_check::repeat(self.runner.clone()));
+        me.spawn(space_check::repeat_for_promotion(self.runner.clone()));
+        me.spawn(space_check::repeat_for_restore(self.runner.clone()));
         // This event makes the custodian read its record, even if no view comes because the node cannot store its
         // snapshot.
         Some(Event::Timer)

@@ -134,6 +134,7 @@ impl View<'_> {
             awaits_restore: record.restores.is_awaited,
             cleanups: Vec::new(),
             dropped_copies: Vec::new(),
+            restore_shortfall: None,
             verdict: None,
         };
         if status.replicas.is_empty() {

@@ -10,11 +10,13 @@
 //! - `notes`: why a copy is kept longer, and which copies were dropped early
 //! - `vault`: the list of the copies, and their blocks
 //! - `keeping`: what a standby does with them when a new copy comes
+//! - `takeover`: what happens to them when a standby becomes the owner
 
 pub(crate) mod keeping;
 pub(crate) mod notes;
 pub(crate) mod retention;
 mod shrinkage;
+pub(crate) mod takeover;
 pub(crate) mod vault;
 
 use std::time::Duration;
@@ -54,6 +56,14 @@ pub struct Keeping {
     pub tells_counter: bool,
 }
 
+/// The disk space that a standby needs to keep one held copy through a promotion.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct CompletionCost {
+    pub taken: WallTime,
+    /// This includes the copies that are completed before this one.
+    pub bytes: u64,
+}
+
 /// What can be restored from one host.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Kept {
@@ -75,4 +85,8 @@ pub struct Kept {
     pub dropped_for_space: Option<WallTime>,
     /// The held copy that was removed last because too many were held, until the operator releases the others.
     pub dropped_at_limit: Option<WallTime>,
+    /// The oldest held copy that was removed within the last day because the files that it depended on changed.
+    pub dropped_incomplete: Option<WallTime>,
+    /// The held copies that depend on this standby's files.
+    pub completion_costs: Vec<CompletionCost>,
 }

@@ -40,12 +40,15 @@ pub(crate) async fn fetch(
 async fn ask(work: &Work<'_>, wire: &mut Wire<'_>, request: Fetch, vault: &Shared<Vault>) -> Result<Index, Error> {
     wire.send(Frame::Fetch(request)).await?;
     let index = receive_listing(work, wire, 2 * INDEX_WEIGHT_MAX).await?;
-    let listed = work.on(vault, move |vault, _| {
+    let listed = work.on(vault, move |vault, disk| {
         let mut lacking = index.hashes_in_order();
         lacking.retain(|hash| !vault.has(*hash));
-        Ok((index, lacking))
+        let stored_bytes: u64 = (0..disk.files.roots().len()).map(|root| index.stored_bytes(root)).sum();
+        let bytes = stored_bytes.min(lacking.len() as u64 * BLOCK);
+        vault.expect(disk, bytes)?;
+        Ok((index, lacking, bytes))
     });
-    let (index, lacking) = listed.await?;
+    let (index, lacking, mut bytes_left) = listed.await?;
     for hashes in lacking.chunks(HASHES_PER_FRAME) {
         wire.send(Frame::Want(hashes.to_vec())).await?;
     }
@@ -64,11 +67,18 @@ async fn ask(work: &Work<'_>, wire: &mut Wire<'_>, request: Fetch, vault: &Share
             return Err(Error::of_peer("a block that was not asked for"));
         }
         let blocks = blocks.clone();
+        let bytes_before = bytes_left;
+        bytes_left = bytes_left.saturating_sub(batch.bytes.len() as u64);
         let added = work.on(vault, move |vault, disk| {
             for block in blocks {
                 let is_sound = |bytes: &&[u8]| bytes.len() as u64 <= BLOCK && hash(bytes) == block.hash;
                 let bytes = block.within(&batch.bytes).filter(is_sound);
-                vault.add(disk, block.hash, bytes.ok_or_else(|| Error::of_peer("a block that is damaged"))?)?;
+                match vault.add(disk, block.hash, bytes.ok_or_else(|| Error::of_peer("a block that is damaged"))?) {
+                    Err(Error::NoRoom(_)) => {
+                        return Err(vault.shortage(disk, bytes_before, "to store the copy (less if it compresses)"));
+                    }
+                    added => added?,
+                }
             }
             Ok(())
         });

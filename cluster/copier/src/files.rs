@@ -4,6 +4,10 @@ use std::{fmt, io};
 
 use serde::{Deserialize, Serialize};
 
+/// How the names of the vault's packs begin, in [`Root::Own`].
+#[doc(hidden)]
+pub const PACK_PREFIX: &str = "earlier-blocks-";
+
 /// A tree of files. No path leaves it: no symbolic link is followed, and no mount is crossed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Root {
@@ -147,6 +151,13 @@ pub trait Files: Send + Sync + fmt::Debug + 'static {
     fn sync(&self, root: Root) -> io::Result<()>;
 
     fn space(&self, root: Root) -> io::Result<Space>;
+
+    /// Chooses the disk for about this many bytes of new packs, which [`Self::space`] then reports for [`Root::Own`].
+    /// Returns the directory if it is not the copier's own. The packs keep their places either way.
+    #[doc(hidden)]
+    fn place_packs(&self, _bytes: u64) -> io::Result<Option<String>> {
+        Ok(None)
+    }
 }
 
 /// An open regular file.

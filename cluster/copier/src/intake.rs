@@ -9,6 +9,7 @@ use crate::{
     earlier::{
         Keeping,
         keeping::{self, Succession},
+        takeover,
     },
     error::Error,
     files::{Attributes, Root},
@@ -248,7 +249,7 @@ impl Intake {
         self.check_room(disk)?;
         let sources = self.sources.get_or_insert_with(|| Sources::new(&self.index));
         // Earlier copies never stand in the way of a move.
-        drop(keeping::complete(disk, sources, |_| true));
+        drop(takeover::complete(disk, sources, |_| true));
         Ok(())
     }
 

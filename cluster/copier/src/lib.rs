@@ -59,7 +59,7 @@ mod write_behind;
 mod writer;
 
 pub use self::{
-    earlier::{EarlierCopy, Hold, Keeping, Kept},
+    earlier::{CompletionCost, EarlierCopy, Hold, Keeping, Kept, takeover::dropped_by_promotion},
     error::Error,
     estimate::{Estimate, estimate},
     links::OutwardLink,

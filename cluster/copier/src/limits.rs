@@ -87,6 +87,8 @@ pub(crate) const UNCHANGED_FILES_DIVISOR: u64 = 10;
 pub(crate) const BEFORE_SHRINKAGE_MAX: usize = 3;
 /// What a host copies into its vault before it becomes the owner. That delays a move by about a minute.
 pub(crate) const COMPLETED_BYTES_MAX: u64 = 8 << 30;
+/// How long the loss of an incomplete held copy is reported. There is nothing to fix, and no copy left to release.
+pub(crate) const INCOMPLETE_REPORTED_FOR: Duration = Duration::from_hours(24);
 /// So many hashes, or locations of blocks, fit into one message.
 pub(crate) const HASHES_PER_FRAME: usize = 8_192;
 pub(crate) const LOCATIONS_PER_MESSAGE: usize = 8_192;

@@ -25,9 +25,9 @@ use crate::{
     files::{Files, Root, Stamp},
     index::Index,
     limits::MOVE_DOUBT,
-    operation::{Hash, Key, Operation},
+    operation::{Batch, Hash, Key, Operation},
     room,
-    scan::{Rules, Scan, Survey},
+    scan::{Rules, Scan, Survey, Task},
     site::Site,
     walk::{Motion, Walk},
     wire::{Fetch, Stream},
@@ -64,13 +64,18 @@ impl Restore {
         Ok(Self { site: site.share(), vault, present: Shared::default(), wanted: Shared::default(), download: None })
     }
 
+    /// Lets the vault use another disk if the copier's directory is too small. Release 0.4.0 cannot read it there.
+    pub fn allow_other_disks(&mut self) {
+        self.vault.lock().may_overflow = true;
+    }
+
     /// Saves the present files while their programs run, so that little is left to read once those have stopped.
     pub async fn save_present(&mut self, files: &Arc<dyn Files>) -> Result<(), Error> {
         // Nothing is frozen or synced here, so only a stamp that is far older than any dirty page proves something.
         let trusts = |stamp: Stamp, now: i64| (stamp.changed < now.saturating_sub(MOVE_DOUBT)).then_some(i64::MAX);
         let rules = Rules { motion: Motion::Running, doubts_from: i64::MAX, trusts };
         let saved = read(&self.site.work(files), &self.present, rules, Some(&self.vault)).await;
-        saved.map(drop).map_err(explain_room)
+        saved.map(drop)
     }
 
     /// Gets the wanted moment, and verifies it. Returns the names of the roots that it lacks.
@@ -83,7 +88,7 @@ impl Restore {
             }
             Source::Standby { stream, workload, term, taken } => {
                 let request = Fetch { workload, term, roots: work.roots().to_vec(), taken };
-                let index = fetch::fetch(&work, stream, request, &self.vault).await.map_err(explain_room)?;
+                let index = fetch::fetch(&work, stream, request, &self.vault).await?;
                 *self.wanted.lock() = index;
             }
             Source::Files(source) => {
@@ -127,7 +132,7 @@ impl Restore {
     /// Writes the moment over files to which nothing else writes, and records `order` as finished.
     pub async fn write(self, files: &Arc<dyn Files>, order: u64) -> Result<(), Error> {
         let work = self.site.work(files);
-        let fingerprint = read(&work, &self.present, STILL, Some(&self.vault)).await.map_err(explain_room)?;
+        let fingerprint = read(&work, &self.present, STILL, Some(&self.vault)).await?;
         let now = work.clock.wall();
         let Self { present, wanted, download, .. } = self;
         let written = work.on(&self.vault, move |vault, disk| {
@@ -195,23 +200,62 @@ async fn read(
         Ok((walk.fingerprint(), Survey::new(disk, index, walk, rules)?))
     });
     let (fingerprint, survey) = surveyed.await?;
+    let bytes: u64 = survey.tasks.iter().map(Task::bytes).sum();
+    if let Some(vault) = vault {
+        let placed = work.on(vault, move |vault, disk| match rules.motion {
+            Motion::Running => vault.expect(disk, bytes),
+            // Most blocks are saved by now. The rest stay on another disk only if the first ones needed it.
+            Motion::Still if vault.overflow.is_some() => vault.expect(disk, u64::MAX),
+            Motion::Still => Ok(()),
+        });
+        placed.await?;
+    }
+    let unsaved = Shared::<Unsaved>::default();
     let mut scan = Scan::new(work, index, survey, Arc::default());
     while let Some(batches) = scan.next().await? {
         let Some(vault) = vault else { continue };
-        let added = work.on(vault, move |vault, disk| {
-            for batch in &batches {
-                for operation in &batch.operations {
-                    let Operation::Blocks(_, blocks) = operation else { continue };
-                    for block in blocks.iter().filter(|block| block.length > 0) {
-                        vault.add(disk, block.hash, block.within(&batch.bytes).unwrap_or_default())?;
+        let unsaved = unsaved.clone();
+        work.on(vault, move |vault, disk| unsaved.lock().save_or_count(disk, vault, &batches)).await?;
+    }
+    let unsaved_bytes = unsaved.lock().bytes;
+    match vault {
+        Some(vault) if unsaved_bytes > 0 => {
+            let purpose = "to keep the files that it replaces";
+            work.on(vault, move |vault, disk| Err(vault.shortage(disk, unsaved_bytes, purpose))).await
+        }
+        _ => Ok(fingerprint),
+    }
+}
+
+/// The blocks that did not fit into the vault. Only compressing all of them shows how much space is missing.
+#[derive(Default)]
+struct Unsaved {
+    hashes: BTreeSet<Hash>,
+    bytes: u64,
+}
+
+impl Unsaved {
+    fn save_or_count(&mut self, disk: &Disk, vault: &mut Vault, batches: &[Batch]) -> Result<(), Error> {
+        for batch in batches {
+            for operation in &batch.operations {
+                let Operation::Blocks(_, blocks) = operation else { continue };
+                for block in blocks.iter().filter(|block| block.length > 0) {
+                    let bytes = block.within(&batch.bytes).unwrap_or_default();
+                    if self.hashes.is_empty() {
+                        match vault.add(disk, block.hash, bytes) {
+                            Ok(()) => continue,
+                            Err(Error::NoRoom(_)) => {}
+                            Err(error) => return Err(error),
+                        }
+                    }
+                    if !vault.has(block.hash) && self.hashes.insert(block.hash) {
+                        self.bytes += lz4_flex::block::compress(bytes).len() as u64;
                     }
                 }
             }
-            Ok(())
-        });
-        added.await?;
+        }
+        Ok(())
     }
-    Ok(fingerprint)
 }
 
 /// The roots that an index has.

@@ -13,8 +13,21 @@ fn space(disk: &Disk, root: Root) -> Result<Space, Error> {
     disk.at("measure", Place { root, path: b"" }, |files| files.space(root))
 }
 
+fn reserve(space: Space) -> u64 {
+    (space.total / RESERVE_DIVISOR).min(RESERVE_BYTES_MAX)
+}
+
 fn usable(space: Space) -> u64 {
-    space.free.saturating_sub((space.total / RESERVE_DIVISOR).min(RESERVE_BYTES_MAX))
+    space.free.saturating_sub(reserve(space))
+}
+
+/// How much has to be freed before `bytes` may be written to a root. The disk may already be using its reserve.
+pub(crate) fn shortfall(disk: &Disk, root: Root, bytes: u64) -> Result<u64, Error> {
+    space(disk, root).map(|space| missing(space, bytes))
+}
+
+fn missing(space: Space, bytes: u64) -> u64 {
+    bytes.saturating_add(reserve(space)).saturating_sub(space.free)
 }
 
 /// What may be written to a root.
@@ -27,12 +40,12 @@ pub(crate) fn copies_on_write(disk: &Disk, root: usize) -> Result<bool, Error> {
     Ok(space(disk, Root::Data(root))?.copies_on_write)
 }
 
-fn no_room(disk: &Disk, root: Root, needed: u64, usable: u64) -> Error {
+fn no_room(disk: &Disk, root: Root, needed: u64, space: Space) -> Error {
     Error::NoRoom(format!(
         "the copy needs {} MiB more on the disk of {}, which has {} MiB beside its reserve",
-        needed.div_ceil(1 << 20),
+        missing(space, needed).div_ceil(1 << 20),
         disk.name(Place { root, path: b"" }),
-        usable >> 20
+        usable(space) >> 20
     ))
 }
 
@@ -44,7 +57,7 @@ pub(crate) fn check(disk: &Disk, needs: impl IntoIterator<Item = (Root, u64)>) -
         let sum = by_device.entry(space.device).or_default();
         *sum = sum.saturating_add(bytes);
         if *sum > usable(space) {
-            return Err(no_room(disk, root, *sum, usable(space)));
+            return Err(no_room(disk, root, *sum, space));
         }
     }
     Ok(())
@@ -84,7 +97,7 @@ impl Room {
             return Ok(());
         }
         let space = space(disk, root)?;
-        let rest = usable(space).checked_sub(bytes).ok_or_else(|| no_room(disk, root, bytes, usable(space)))?;
+        let rest = usable(space).checked_sub(bytes).ok_or_else(|| no_room(disk, root, bytes, space))?;
         self.device.insert(root, space.device);
         self.allowed.insert(space.device, rest.min(ROOM_STEP));
         Ok(())

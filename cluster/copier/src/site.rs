@@ -7,7 +7,7 @@ use tokio::sync::RwLock;
 
 use crate::{
     earlier::{
-        Keeping, Kept, keeping,
+        Keeping, Kept, keeping, takeover,
         vault::{Catalog, Vault},
     },
     error::Error,
@@ -23,7 +23,6 @@ use crate::{
     roots::{self, Identities},
     scan::aged,
     send::{Sending, send},
-    sources::Sources,
     standby::{CheckedCopy, digest_of_empty_root, inspect},
     stored::{self, INDEX},
     wire::{Frame, Stream, Wire, converse},
@@ -183,11 +182,9 @@ impl Site {
         next.counter = state.counter.max(of.counter.min(u64::MAX / 2));
         let now = work.now();
         let epoch = work.epoch();
+        let wall = work.clock.wall();
         let taken = work.on(&index, move |index, disk| {
-            // Earlier copies never stand in the way of a promotion. A held one stays listed even if this fails.
-            if Catalog::load(disk).is_ok_and(|catalog| catalog.held_count() > 0) {
-                drop(keeping::complete(disk, &Sources::new(index), |copy| copy.hold.is_some()));
-            }
+            takeover::prepare(disk, index, wall)?;
             // The mark would otherwise hold a copy for no reason when this host is a standby again.
             if Catalog::load(disk).is_ok_and(|catalog| catalog.set_back_since.is_some()) {
                 drop(keeping::note_set_back(disk, None));
@@ -197,6 +194,7 @@ impl Site {
             index.forget_stored(disk)?;
             index.store_if_room(disk)?;
             next.store(disk)?;
+            drop(takeover::finish(disk));
             Ok(next.reported_record())
         });
         taken.await

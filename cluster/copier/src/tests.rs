@@ -209,8 +209,10 @@ fn the_notes_on_earlier_copies_keep_their_bytes() {
         before_shrinkage: [WallTime(1), WallTime(2)].into(),
         dropped_for_space: Some(WallTime(3)),
         dropped_at_limit: Some(WallTime(4)),
+        incomplete: [WallTime(5)].into(),
+        incomplete_since: WallTime(6),
     };
     let mut lines = Lines::default();
     lines.add("notes", &notes);
-    assert_eq!(lines.0, "notes 0102010201030104\n");
+    assert_eq!(lines.0, "notes 0102010201030104010506\n");
 }

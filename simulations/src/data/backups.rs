@@ -190,7 +190,13 @@ impl BackupStore for SimDataHost {
     }
 
     /// A simulated workload keeps its roots.
-    fn fetch_all(&self, repository: Repository, snapshot: String, data: WantedData) -> BackupFuture<Download> {
+    fn fetch_all(
+        &self,
+        repository: Repository,
+        snapshot: String,
+        data: WantedData,
+        _: String,
+    ) -> BackupFuture<Download> {
         let roots = data.roots.clone();
         let fetching = self.fetch(repository, snapshot, data);
         Box::pin(async move { Ok(Download { files: fetching.await?, roots }) })

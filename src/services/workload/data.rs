@@ -4,6 +4,7 @@
 //! - `rights`: the user whose rights the copier has
 //! - `measure`: what a copy would take
 //! - `scratch`: where a backup or a restore keeps files for a while
+//! - `staging`: which disk has the space for those files; `overflow`: the copier's packs on another disk
 //! - `directory`: a restore beside the data; `layout`: where the roots are there, and in a stage
 //! - `backups`: the port to restic
 
@@ -12,8 +13,10 @@ mod directory;
 mod fitness;
 mod layout;
 mod measure;
+mod overflow;
 mod rights;
 mod scratch;
+mod staging;
 
 use std::{
     env::consts::ARCH,
@@ -34,13 +37,13 @@ use postroad_actors::ports::{
 };
 use postroad_cluster::{
     id::Name,
-    workload::{data::DataRoot, record::ProgramSpec},
+    workload::{archivist::view::RestoreSpace, data::DataRoot, record::ProgramSpec},
 };
 use postroad_copier::{Error, files::Files, ports::Threads};
 use postroad_host::system::files::{ConfinedFiles, FileUser, SystemFiles, SystemThreads};
 use tokio::{sync::Mutex, task::spawn_blocking, time::timeout};
 
-use self::scratch::Scratches;
+use self::{overflow::OverflowFiles, scratch::Scratches, staging::Disks};
 use super::{
     account::Account,
     docker::{
@@ -350,9 +353,13 @@ impl SystemData {
 
     async fn open_now(&self, wanted: WantedData) -> Result<OpenData, Error> {
         let own = self.own(wanted.workload.as_str());
+        let workload = wanted.workload.clone();
         let Checked { all, user, platform } = self.check(wanted).await?;
         let is_confined = user.is_some();
-        Ok(OpenData { files: self.files(Some(own), all, user).await?, platform, is_confined })
+        let paths = all.iter().map(|found| found.path.clone()).collect();
+        let disks = Disks { node: self.node.clone(), workload, paths };
+        let files = self.files(Some(own.clone()), all, user).await?;
+        Ok(OpenData { files: OverflowFiles::wrap(files, &own, disks), platform, is_confined })
     }
 
     async fn open_stage_now(&self, wanted: WantedData) -> Result<Stage, Error> {
@@ -361,9 +368,11 @@ impl SystemData {
         let paths: Vec<PathBuf> = layout::places(&roots)?.iter().map(|place| scratch.files().join(place)).collect();
         let above: Vec<PathBuf> = paths.iter().filter_map(|path| path.parent().map(Path::to_owned)).collect();
         let renewed = scratch.clone();
+        let disks = self.disks(&wanted.workload, &roots).await;
         // This has no bound, because an earlier stage may have millions of files.
         on_disk(move || {
-            renewed.renew()?;
+            renewed.clear()?;
+            renewed.renew_in(disks.choose_for_data(scratch::DIRECTORY)?.as_deref())?;
             above.iter().try_for_each(|path| make_directory(path, 0o755))
         })
         .await?;
@@ -437,12 +446,24 @@ impl DataHost for SystemData {
 
     fn clear_scratch(&self, workload: Name) -> Pending<Result<(), Error>> {
         let scratches = self.scratches.clone();
+        let own = self.own(workload.as_str());
         Box::pin(async move {
             let scratch = scratches.take(&workload).await;
             let path = scratch.path.clone();
-            let cleared = spawn_blocking(move || scratch.clear()).await.map_err(io::Error::other);
+            let clear = move || scratch.clear().and_then(|()| overflow::remove_if_empty(&own));
+            let cleared = spawn_blocking(clear).await.map_err(io::Error::other);
             cleared.flatten().map_err(|error| Error::Failed(format!("could not delete {}: {error}", path.display())))
         })
+    }
+
+    fn restore_space(&self, wanted: WantedData) -> Pending<Option<RestoreSpace>> {
+        let this = self.clone();
+        Box::pin(async move { this.measure_restore_space(wanted).await })
+    }
+
+    fn has_ample_space(&self, wanted: WantedData) -> Pending<bool> {
+        let this = self.clone();
+        Box::pin(async move { this.fits_twice(wanted).await })
     }
 
     fn backups(&self) -> Option<Arc<dyn BackupStore>> {

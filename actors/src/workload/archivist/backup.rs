@@ -146,7 +146,8 @@ impl ErrandRunner {
         }
         let taken = staged.map_err(|error| match error {
             Error::NoRoom(why) => of_data(&Error::NoRoom(format!(
-                "without a standby's copy, a backup needs room for the data in the node's data directory: {why}"
+                "without a standby's copy, a backup needs disk space for a temporary copy of the data, in the node's \
+                 data directory or next to the data: {why}"
             ))),
             other => of_data(&other),
         })?;

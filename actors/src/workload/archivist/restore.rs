@@ -10,7 +10,8 @@ use postroad_cluster::{
         restore::{RestoreOrder, RestoreSource, Restored},
     },
 };
-use postroad_copier::{Error, Restore, Source, files::Files};
+use postroad_copier::{Error, Restore, Site, Source, files::Files};
+use postroad_core::level::Level;
 use tokio::sync::oneshot;
 
 use super::ErrandRunner;
@@ -74,10 +75,10 @@ impl ErrandRunner {
         downloaded.await.map(Some).map_err(|error| Error::Failed(error.reason))
     }
 
-    async fn download_all(&self, snapshot: &str) -> Result<Download, BackupError> {
+    async fn download_all(&self, snapshot: &str, target: &str) -> Result<Download, BackupError> {
         let (repository, _) = self.runner.workloads.repository(&self.runner.workload)?;
         let store = self.runner.workloads.backup_store()?;
-        store.fetch_all(repository, snapshot.to_owned(), self.wanted(DataPurpose::Look)).await
+        store.fetch_all(repository, snapshot.to_owned(), self.wanted(DataPurpose::Look), target.to_owned()).await
     }
 
     /// The download gives the images to this host's engine, and the other hosts get them from there.
@@ -85,6 +86,14 @@ impl ErrandRunner {
         self.announce(ErrandState::Fetching);
         self.download(order).await?;
         Ok(Vec::new())
+    }
+
+    async fn begin_restore(&self, site: &mut Site, files: &Arc<dyn Files>) -> Result<Restore, Error> {
+        let mut restore = Restore::begin(site, files).await?;
+        if self.runner.workloads.node.snapshot().is_some_and(|snapshot| snapshot.content.level >= Level(5)) {
+            restore.allow_other_disks();
+        }
+        Ok(restore)
     }
 
     /// Gets and verifies the moment. Returns the names of the roots that it lacks.
@@ -119,7 +128,7 @@ impl ErrandRunner {
         let mut download = None;
         let mut lacking = Vec::new();
         if let RestoreSource::Backup { snapshot } = &order.source {
-            let all = self.download_all(snapshot).await.map_err(|error| Error::Failed(error.reason))?;
+            let all = self.download_all(snapshot, directory).await.map_err(|error| Error::Failed(error.reason))?;
             lacking.extend(self.view.roots.iter().filter(|root| !all.roots.contains(root)).map(ToString::to_string));
             let wanted = WantedData { roots: all.roots, ..self.wanted(DataPurpose::Look) };
             files = runner.host.open_directory(wanted, directory.to_owned()).await?;
@@ -127,7 +136,7 @@ impl ErrandRunner {
         }
 
         let mut site = runner.lock_site().await;
-        let mut restore = Restore::begin(&mut site, &files).await?;
+        let mut restore = self.begin_restore(&mut site, &files).await?;
         lacking.extend(self.fetch(&mut restore, &files, order, download).await?);
         self.announce(ErrandState::Writing);
         restore.write_elsewhere(&files).await?;
@@ -144,13 +153,19 @@ impl ErrandRunner {
         // This refuses data that others use, and makes no volume. A replica could otherwise start on an empty one.
         let files = runner.host.open(self.wanted(DataPurpose::Send)).await?.files;
         let mut site = runner.lock_site().await;
-        let mut restore = Restore::begin(&mut site, &files).await?;
+        let mut restore = self.begin_restore(&mut site, &files).await?;
         let mut download = None;
         if let RestoreSource::Backup { .. } = order.source {
             // A download may take hours, so copies go on meanwhile.
             drop(site);
             self.announce(ErrandState::Fetching);
-            (download, ()) = tokio::try_join!(biased; self.download(order), restore.save_present(&files))?;
+            if runner.host.has_ample_space(self.wanted(DataPurpose::Look)).await {
+                (download, ()) = tokio::try_join!(biased; self.download(order), restore.save_present(&files))?;
+            } else {
+                // Each step has to see what the other has used, to choose a disk and to state a shortfall.
+                download = self.download(order).await?;
+                restore.save_present(&files).await?;
+            }
             site = runner.lock_site().await;
         } else {
             // No copy may be sent meanwhile, since it could replace the moment. The present files go first, so that only

@@ -14,7 +14,8 @@ use postroad_cluster::{
         record::ProgramSpec,
     },
 };
-use postroad_copier::{Ending, Error, Finished, Keeping, OutwardLink, Record, Role, Sending, Site};
+use postroad_copier::{CompletionCost, Ending, Error, Finished, Keeping, OutwardLink, Record, Role, Sending, Site};
+use postroad_core::time::WallTime;
 use postroad_runtime::handle::Handle;
 use tokio::sync::{MappedMutexGuard, MutexGuard, oneshot};
 
@@ -89,6 +90,9 @@ impl JobRunner {
     pub(in crate::workload) async fn read_kept(&self, site: &mut Site) {
         let Ok(own) = self.open_record().await else { return };
         let Ok(kept) = site.kept(&own.files).await else { return };
+        if let Some(dropped) = self.find_dropped_by_promotion(&kept.completion_costs).await {
+            self.custody.state().dropped_by_promotion = dropped;
+        }
         let before = mem::replace(&mut self.custody.state().kept, kept.clone());
         if before.is_half_restored != kept.is_half_restored {
             self.workloads.replicas.inform_starter(&self.workload);
@@ -96,6 +100,15 @@ impl JobRunner {
         if before != kept {
             self.workloads.report_soon.notify_waiters();
         }
+    }
+
+    /// The held copies that a promotion would drop now, or `None` if the disk cannot be measured.
+    pub(super) async fn find_dropped_by_promotion(&self, costs: &[CompletionCost]) -> Option<Vec<WallTime>> {
+        if costs.is_empty() {
+            return Some(Vec::new());
+        }
+        let own = self.open_record().await.ok()?;
+        postroad_copier::dropped_by_promotion(&own.files, &*self.host.threads(), costs).await.ok()
     }
 
     /// Runs a job until it finishes or is canceled.

@@ -6,7 +6,7 @@ use postroad_api::format;
 use postroad_api::status::workload::{
     StrayLinkStatus, WorkloadStatus,
     backup::{BackupStatus, ClusterBackups},
-    restore::{CleanupStatus, DroppedCopy, MomentKind},
+    restore::{CleanupStatus, DropCause, DroppedCopy, MomentKind, RestoreShortfall},
 };
 use postroad_cluster::id::Name;
 
@@ -36,6 +36,7 @@ pub(in crate::workload) fn find(
             deleted_data(workload).or_else(|| held_backup(workload)),
             stray_links(workload),
             dropped_copy(workload),
+            no_space_for_restore(workload),
             half_restored(workload),
             failed_cleanup(workload),
         ];
@@ -53,13 +54,13 @@ fn subject(workload: Option<&Name>) -> String {
 fn failed(backup: &BackupStatus, workload: Option<&Name>) -> Option<Finding> {
     let failure = backup.failure.as_ref()?;
     let message = format!("the backup of {} has failed on {}: {}", subject(workload), failure.node, failure.reason);
-    Some((at_once(Severity::AtRisk, "BACKUP_FAILED").since(failure.ended), message, failure.remedy(workload)))
+    Some((at_once(Severity::AtRisk, "BACKUP_FAILED").since(failure.ended), message, backup.remedy(workload)?))
 }
 
 fn damaged(backup: &BackupStatus, workload: Option<&Name>) -> Option<Finding> {
     let damage = backup.damage.as_ref()?;
     let kind = at_once(Severity::AtRisk, "BACKUP_CHECK_FAILED").since(damage.since);
-    Some((kind, damage.summary(&subject(workload)), damage.remedy(workload, backup.failure.is_some())))
+    Some((kind, damage.summary(&subject(workload)), backup.remedy(workload)?))
 }
 
 fn stale(backup: &BackupStatus, workload: Option<&Name>) -> Option<Finding> {
@@ -126,31 +127,40 @@ fn stray_links(workload: &WorkloadStatus) -> Option<Finding> {
 /// A lack of disk space is reported first, because it leaves the workload without protection.
 fn dropped_copy(workload: &WorkloadStatus) -> Option<Finding> {
     let name = &workload.name;
-    let DroppedCopy { id, age_seconds, node, was_held } =
-        workload.dropped_copies.iter().min_by_key(|copy| copy.was_held)?;
+    let DroppedCopy { id, age_seconds, node, cause } = workload.dropped_copies.iter().min_by_key(|copy| copy.cause)?;
     let age = format::duration(Duration::from_secs(*age_seconds));
-    let (message, hint) = if *was_held {
-        (
-            format!(
-                "workload {name} has lost its held copy {id}, taken {age} ago, because {node} held too many copies"
-            ),
-            format!(
-                "Release the held copies once you no longer need any of them: postroad workload data {name} --release"
-            ),
-        )
-    } else {
-        (
+    let lost_held = format!("workload {name} has lost its held copy {id}, taken {age} ago");
+    let list = format!("To list the remaining restore points: postroad workload restore {name}");
+    let (message, hint) = match cause {
+        DropCause::NoSpace => (
             format!(
                 "workload {name} has lost its earlier copies, because {node} is short of disk space. The last one was \
                  taken {age} ago"
             ),
+            format!("Check that the data is intact, and free some space in the data directory of {node}. {list}"),
+        ),
+        DropCause::Incomplete | DropCause::Unknown => (
+            format!("{lost_held}, because {node} could not save the files that it depended on before they changed"),
+            format!("This alert closes after a day. {list}"),
+        ),
+        DropCause::TooManyHeld => (
+            format!("{lost_held}, because {node} held too many copies"),
             format!(
-                "Check that the data is intact, and free some space in the data directory of {node}. To list the \
-                 remaining restore points: postroad workload restore {name}"
+                "Release the held copies once you no longer need any of them: postroad workload data {name} --release"
             ),
-        )
+        ),
     };
     Some((at_once(Severity::AtRisk, "WORKLOAD_COPY_DROPPED"), message, hint))
+}
+
+fn no_space_for_restore(workload: &WorkloadStatus) -> Option<Finding> {
+    let name = &workload.name;
+    let RestoreShortfall { node, missing_bytes } = workload.restore_shortfall.as_deref()?;
+    let missing = format::bytes(*missing_bytes);
+    let message =
+        format!("a restore of workload {name} may fail, because {node} needs up to {missing} more disk space");
+    let hint = format!("Free that much on the disk of the node's data directory on {node}, or enlarge that disk");
+    Some((lasting(Severity::AtRisk, "WORKLOAD_RESTORE_NO_SPACE"), message, hint))
 }
 
 fn half_restored(workload: &WorkloadStatus) -> Option<Finding> {

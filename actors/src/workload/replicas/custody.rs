@@ -6,13 +6,13 @@ use postroad_cluster::{
     id::Name,
     printable::shortened,
     workload::{
-        archivist::view::{ErrandReport, StrayLink},
+        archivist::view::{ErrandReport, RestoreSpace, StrayLink},
         data::{DataView, Generation, TroubleKind, custodian::Standing},
         limits::DATA_REASON_BYTES_MAX,
     },
 };
 use postroad_copier::{Error, Kept, Progress, Site};
-use postroad_core::time::MonotonicTime;
+use postroad_core::time::{MonotonicTime, WallTime};
 use postroad_runtime::locks::lock;
 use tokio::sync::{Notify, oneshot};
 
@@ -45,6 +45,10 @@ pub(crate) struct CustodyState {
     pub(crate) start_obstacle: Option<String>,
     /// What can be restored from this host, and whether its files are half restored.
     pub(crate) kept: Kept,
+    /// The held copies that this standby could not complete if it became the owner now.
+    pub(crate) dropped_by_promotion: Vec<WallTime>,
+    /// The space in which this host could stage a restore.
+    pub(crate) restore_space: Option<RestoreSpace>,
     /// The archivist's last published state.
     pub(crate) errand: Option<ErrandReport>,
     pub(crate) archivist_trouble: Option<String>,

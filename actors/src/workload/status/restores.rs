@@ -4,7 +4,10 @@ use std::cmp::Reverse;
 
 use postroad_api::status::workload::{
     DataFault, DataStatus, TroubleStatus, WorkloadStatus,
-    restore::{CleanupStatus, DroppedCopy, Moment, MomentKind, RestoreOutcomeStatus, RestoreStatus},
+    restore::{
+        CleanupStatus, DropCause, DroppedCopy, Moment, MomentKind, RestoreOutcomeStatus, RestoreShortfall,
+        RestoreStatus,
+    },
 };
 use postroad_cluster::{
     id::{Name, NodeId, Version},
@@ -42,21 +45,27 @@ impl View<'_> {
             for copy in report.copies.iter().rev().take(COPIES_OF_HOST_MAX) {
                 let is_released = copy.kind.is_held() && record.restores.released.contains(&(node, copy.taken));
                 if !is_released {
-                    status.kept_copies.push(self.describe_copy(node, copy));
+                    let is_dropped_by_promotion = report.dropped_by_promotion.contains(&copy.taken);
+                    status.kept_copies.push(Moment { is_dropped_by_promotion, ..self.describe_copy(node, copy) });
                 }
             }
-            for (taken, was_held) in [(report.dropped.for_space, false), (report.dropped.at_limit, true)] {
+            for (taken, cause) in [
+                (report.dropped.for_space, DropCause::NoSpace),
+                (report.dropped.incomplete, DropCause::Incomplete),
+                (report.dropped.at_limit, DropCause::TooManyHeld),
+            ] {
                 status.dropped_copies.extend(taken.map(|taken| DroppedCopy {
                     id: id_of_copy(node, taken),
                     age_seconds: self.input.now.since(taken).as_secs(),
                     node: self.input.name(node),
-                    was_held,
+                    cause,
                 }));
             }
             status.earlier_bytes = status.earlier_bytes.saturating_add(report.earlier_bytes);
             status.cleanups.extend(self.cleanup(record, node, report));
         }
         status.kept_copies.stable_sort_by_key(|copy| Reverse(copy.taken));
+        status.restore_shortfall = self.restore_shortfall(name, record, status).map(Box::new);
         if let Some(restore) = &record.restores.current {
             status.restore = Some(Box::new(self.describe_restore(name, record, restore, status)));
         }
@@ -68,6 +77,26 @@ impl View<'_> {
         {
             mark_set_back(data);
         }
+    }
+
+    /// A restore needs space for the files that it replaces, and for the download of a backup.
+    fn restore_shortfall(
+        &self,
+        name: &Name,
+        record: &WorkloadRecord,
+        status: &WorkloadStatus,
+    ) -> Option<RestoreShortfall> {
+        let node = record.data_host()?;
+        let space = self.archivist_report(name, record, node)?.restore_space?;
+        let download = record.backups.log.last.as_ref().map(|last| last.made.bytes);
+        if download.is_none() && record.spec.data.earlier_ages().is_empty() {
+            return None;
+        }
+        let newest_copy = status.kept_copies.iter().find(|copy| copy.kind == MomentKind::NewestCopy);
+        let backed_up = record.backups.baseline.as_ref().map(|baseline| baseline.contents.total().bytes);
+        let replaced = newest_copy.and_then(|copy| copy.bytes).or(backed_up).or(download)?;
+        let missing_bytes = space.shortfall(replaced, download.unwrap_or(0));
+        (missing_bytes > 0).then(|| RestoreShortfall { node: self.input.name(node), missing_bytes })
     }
 
     fn describe_copy(&self, node: NodeId, copy: &KeptCopy) -> Moment {

@@ -184,6 +184,9 @@ pub struct WorkloadStatus {
     #[doc(hidden)]
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub dropped_copies: Vec<restore::DroppedCopy>,
+    #[doc(hidden)]
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub restore_shortfall: Option<Box<restore::RestoreShortfall>>,
     /// What each loss would do to it. It is missing while the workload is stopped or has no reachable node, while no
     /// leader answers, and in the answers of earlier releases. `would_step_in`, `needs_control`, `no_room_without` and
     /// `single_points` are derived from it.

@@ -1,4 +1,4 @@
-//! What a host does with its earlier copies: when a new copy comes, when room is short, and before it becomes the owner.
+//! What a host does with its earlier copies: when a new copy comes, and when room is short.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -9,13 +9,14 @@ use super::{
     notes::Notes,
     retention::wanted,
     shrinkage::{Shrinkage, Survivors, classify, has_lost_most},
+    takeover,
     vault::{Catalog, Listed, Vault},
 };
 use crate::{
     error::Error,
     files::Root,
     index::{Index, Totals},
-    limits::{BEFORE_SHRINKAGE_MAX, BLOCK, COMPLETED_BYTES_MAX, EARLIER_ROOM_FACTOR, HELD_MAX},
+    limits::{BEFORE_SHRINKAGE_MAX, BLOCK, EARLIER_ROOM_FACTOR, HELD_MAX, INCOMPLETE_REPORTED_FOR},
     mutation::{CopyFault, is_planted},
     operation::Hash,
     record::{Finished, Role, State},
@@ -159,7 +160,7 @@ impl Succession<'_> {
     }
 
     /// Copies the blocks into the vault that the copies need and the new generation lacks. A copy that needs a block
-    /// which is nowhere is taken off the list, unless it is held. Returns whether that has happened.
+    /// which is nowhere is taken off the list, with a note if it is held. Returns whether that has happened.
     fn save_blocks(&self, disk: &Disk, vault: &mut Vault, remaining: &[Hash]) -> Result<bool, Error> {
         let mut has_lost_copies = false;
         for (taken, listed) in vault.catalog.copies.clone() {
@@ -180,10 +181,15 @@ impl Succession<'_> {
                     Some(bytes) => vault.add(disk, hash, &bytes?)?,
                 }
             }
-            if !is_whole && listed.copy.hold.is_none() {
-                vault.catalog.copies.remove(&taken);
-                has_lost_copies = true;
+            if is_whole {
+                continue;
             }
+            if listed.copy.hold.is_some() {
+                let now = self.new.record.copy.map_or(taken, |copy| copy.taken);
+                Notes::update(disk, |notes| notes.add_incomplete([taken].into(), now))?;
+            }
+            vault.catalog.copies.remove(&taken);
+            has_lost_copies = true;
         }
         Ok(has_lost_copies)
     }
@@ -263,40 +269,6 @@ pub(crate) fn make_room(disk: &Disk, needs: &[(Root, u64)]) -> Result<(), Error>
     }
 }
 
-/// Makes the copies that meet a condition self-contained, before this host's programs begin to write to its files.
-///
-/// A copy stays as it is if that would take too long, or if the disk has no room.
-pub(crate) fn complete(disk: &Disk, sources: &Sources, is_wanted: fn(&EarlierCopy) -> bool) -> Result<(), Error> {
-    let catalog = Catalog::load(disk)?;
-    let incomplete = catalog.copies.values().filter(|listed| !listed.is_self_contained && is_wanted(&listed.copy));
-    let incomplete: Vec<WallTime> = incomplete.map(|listed| listed.copy.taken).collect();
-    if incomplete.is_empty() {
-        return Ok(());
-    }
-    let mut vault = Vault::load(disk)?;
-    let mut allowed = COMPLETED_BYTES_MAX;
-    for taken in incomplete.into_iter().rev() {
-        let Some(mut lacking) = Vault::needs(disk, taken)? else { continue };
-        lacking.retain(|hash| !vault.has(*hash));
-        let size = catalog.copies.get(&taken).map_or(0, |listed| listed.copy.bytes);
-        let bytes = size.min(lacking.len() as u64 * BLOCK);
-        // Half of the room is left for the copy that is under way.
-        let fits = bytes <= allowed && bytes <= room::available(disk, Root::Own)? / 2;
-        if !fits || !lacking.iter().all(|hash| sources.has(*hash)) {
-            continue;
-        }
-        allowed -= bytes;
-        for hash in lacking {
-            disk.go_on()?;
-            vault.add(disk, hash, &sources.read(disk, hash)?)?;
-        }
-        if let Some(listed) = vault.catalog.copies.get_mut(&taken) {
-            listed.is_self_contained = true;
-        }
-    }
-    if vault.catalog == catalog { Ok(()) } else { vault.store(disk) }
-}
-
 /// Records that the owner which began in this term has gone back to older files, or with nothing, forgets that.
 pub(crate) fn note_set_back(disk: &Disk, owner_since: Option<u64>) -> Result<(), Error> {
     let mut vault = Vault::load(disk)?;
@@ -321,6 +293,11 @@ pub(crate) fn tidy(
         vault.catalog.released = generation;
     }
     let count = vault.catalog.copies.len();
+    if !is_standby {
+        let notes = Notes::load(disk)?;
+        vault.catalog.remove_incomplete(&notes);
+    }
+    let has_hidden_copies = vault.catalog.copies.len() < count;
     vault.catalog.copies.retain(|taken, listed| {
         if listed.copy.hold.is_some() {
             return !released.contains(taken) || needed_for_undo == Some(*taken);
@@ -334,6 +311,10 @@ pub(crate) fn tidy(
         if !is_standby {
             notes.dropped_for_space = None;
         }
+        // The note hides a copy until the catalog is stored without it.
+        if !has_hidden_copies && now.since(notes.incomplete_since) >= INCOMPLETE_REPORTED_FOR {
+            notes.incomplete.clear();
+        }
     })?;
     // A restore that was given up may have left a pack.
     if vault.catalog.copies.len() < count || vault.has_strays(disk)? { vault.collect(disk) } else { Ok(()) }
@@ -341,25 +322,38 @@ pub(crate) fn tidy(
 
 /// What can be restored from this host.
 pub(crate) fn kept(disk: &Disk, state: Option<&State>) -> Result<Kept, Error> {
-    let catalog = Catalog::load(disk)?;
+    let mut catalog = Catalog::load(disk)?;
     let standby = state.filter(|state| state.record.role == Role::Standby);
     let newest = standby.and_then(|state| state.reported_record().copy).map(|finished| describe(finished, None));
     let has_base = newest.is_some() && standby.is_some_and(|state| catalog.bases.contains(&state.content()));
+    let roots: Vec<String> = standby.map(|state| state.digests.keys().cloned().collect()).unwrap_or_default();
+    let notes = Notes::load(disk)?;
+    if standby.is_none() {
+        catalog.remove_incomplete(&notes);
+    }
+    // Only a restore puts packs on another disk. Its copy is listed again if that disk returns.
+    let has_restored = catalog.copies.values().any(|listed| listed.copy.hold == Some(Hold::Restore));
+    // Damage in the list of blocks must not hide the rest, such as the mark of an interrupted restore.
+    let find_unavailable = || Vault::load(disk)?.copies_in_missing_packs(disk);
+    let unavailable = if has_restored { find_unavailable().unwrap_or_default() } else { Vec::new() };
+    let completion_costs =
+        if standby.is_some() { takeover::costs(disk, &catalog, &roots).unwrap_or_default() } else { Vec::new() };
     let mut earlier = Vec::new();
     for Listed { copy, is_self_contained } in catalog.copies.values() {
-        // A held copy is always shown, because only its release frees its room.
-        if *is_self_contained || has_base || copy.hold.is_some() {
+        // A held copy is shown even without its base, because only its release frees its room.
+        if (*is_self_contained || has_base || copy.hold.is_some()) && !unavailable.contains(&copy.taken) {
             earlier.push(*copy);
         }
     }
-    let notes = Notes::load(disk)?;
     // A crash may have come between the note and the removal.
     let is_gone = |taken: &WallTime| !catalog.copies.contains_key(taken);
     Ok(Kept {
         dropped_for_space: notes.dropped_for_space.filter(is_gone),
         dropped_at_limit: notes.dropped_at_limit.filter(is_gone),
+        dropped_incomplete: notes.incomplete.iter().copied().find(is_gone),
+        completion_costs,
         newest: newest.filter(|newest| earlier.iter().all(|copy| copy.taken != newest.taken)),
-        roots: standby.map(|state| state.digests.keys().cloned().collect()).unwrap_or_default(),
+        roots,
         earlier,
         bytes: catalog.bytes,
         is_half_restored: catalog.half_restored.is_some(),

@@ -23,6 +23,9 @@ pub(crate) struct Notes {
     pub(crate) dropped_for_space: Option<WallTime>,
     /// The held copy that was removed last because too many were held.
     pub(crate) dropped_at_limit: Option<WallTime>,
+    /// The held copies that cannot be restored once the standby's files change, and when the last one was added.
+    pub(crate) incomplete: BTreeSet<WallTime>,
+    pub(crate) incomplete_since: WallTime,
 }
 
 impl Message for Notes {
@@ -35,6 +38,13 @@ impl Notes {
     pub(crate) fn load(disk: &Disk) -> Result<Self, Error> {
         let Some(mut input) = Input::open(disk, NOTES)? else { return Ok(Self::default()) };
         Ok(input.next()?.unwrap_or_default())
+    }
+
+    pub(crate) fn add_incomplete(&mut self, copies: BTreeSet<WallTime>, now: WallTime) {
+        if !copies.is_empty() {
+            self.incomplete.extend(copies);
+            self.incomplete_since = now;
+        }
     }
 
     /// Applies a change, and stores the result if it differs.

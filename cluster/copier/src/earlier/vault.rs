@@ -12,11 +12,11 @@ use serde::{Deserialize, Serialize};
 use super::{EarlierCopy, notes::Notes, retention::excess_held};
 use crate::{
     error::Error,
-    files::{File, Root},
+    files::{File, PACK_PREFIX, Root},
     index::Index,
     limits::{BLOCK, LOCATIONS_PER_MESSAGE},
     operation::{Hash, hash},
-    room::Room,
+    room::{self, Room},
     stored::{self, CATALOG, DIRECTORY, FORMAT, Input, NOTES, Output, own},
     work::Disk,
     write_behind::WriteBehind,
@@ -78,7 +78,7 @@ impl Message for CatalogPart {
 }
 
 fn pack_name(pack: u64) -> Vec<u8> {
-    format!("{PREFIX}blocks-{pack}").into_bytes()
+    format!("{PACK_PREFIX}{pack}").into_bytes()
 }
 
 fn index_name(taken: WallTime) -> Vec<u8> {
@@ -104,6 +104,12 @@ impl Catalog {
         self.copies.values().filter(|listed| listed.copy.hold.is_none()).map(|listed| listed.copy.taken).collect_set()
     }
 
+    /// Removes the held copies that a takeover could not complete. An aborted promotion leaves a note on a copy that a
+    /// later one may complete.
+    pub(crate) fn remove_incomplete(&mut self, notes: &Notes) {
+        self.copies.retain(|taken, listed| listed.is_self_contained || !notes.incomplete.contains(taken));
+    }
+
     pub(crate) fn held_count(&self) -> usize {
         self.copies.values().filter(|listed| listed.copy.hold.is_some()).count()
     }
@@ -124,6 +130,12 @@ pub(crate) struct Vault {
     /// The pack that was read last.
     reading: Option<(u64, Box<dyn File>)>,
     room: Room,
+    /// The packs that the catalog names and that do not exist, as when their disk is not mounted.
+    missing_packs: BTreeSet<u64>,
+    /// Whether new packs may go to another disk.
+    pub(crate) may_overflow: bool,
+    /// The directory of the new packs, if it is on another disk.
+    pub(crate) overflow: Option<String>,
 }
 
 impl Vault {
@@ -134,6 +146,9 @@ impl Vault {
             writing: None,
             reading: None,
             room: Room::default(),
+            missing_packs: BTreeSet::new(),
+            may_overflow: false,
+            overflow: None,
         };
         let Some(mut input) = Input::open(disk, CATALOG)? else { return Ok(vault) };
         loop {
@@ -146,15 +161,48 @@ impl Vault {
         }
         // The call that has stored it may have ended before its name was on the disk.
         stored::sync_names(disk)?;
+        let mut packs = vault.blocks.values().map(|location| location.pack).collect_set();
+        if !packs.is_empty() {
+            let entries = disk.at("list", DIRECTORY, |files| files.list(DIRECTORY))?;
+            let names = entries.into_iter().map(|(name, _)| name).collect_set();
+            packs.retain(|pack| !names.contains(&pack_name(*pack)));
+            vault.missing_packs = packs;
+        }
         Ok(vault)
+    }
+
+    /// Chooses the disk for about this many bytes of new blocks.
+    pub(crate) fn expect(&mut self, disk: &Disk, bytes: u64) -> Result<(), Error> {
+        if !self.may_overflow {
+            return Ok(());
+        }
+        let overflow = disk.at("find space for", DIRECTORY, |files| files.place_packs(bytes))?;
+        if overflow != self.overflow {
+            self.close_pack(disk)?;
+            self.overflow = overflow;
+            self.room = Room::default();
+        }
+        Ok(())
+    }
+
+    /// The error of a restore that has no space for `bytes` of further blocks. `purpose` starts with "to".
+    pub(crate) fn shortage(&self, disk: &Disk, bytes: u64, purpose: &str) -> Error {
+        let missing = room::shortfall(disk, Root::Own, bytes).unwrap_or(bytes).div_ceil(1 << 20).max(1);
+        let place = self.overflow.as_deref().unwrap_or("the node's data directory");
+        Error::NoRoom(format!(
+            "the restore needs {missing} MiB more on the disk of {place}, {purpose}. Free that space"
+        ))
+    }
+
+    fn close_pack(&mut self, disk: &Disk) -> Result<(), Error> {
+        let Some(pack) = self.writing.take() else { return Ok(()) };
+        disk.at("sync", own(&pack_name(pack.number)), |_| pack.file.sync_data())?;
+        stored::sync_names(disk)
     }
 
     /// Puts the new blocks on the disk, and then the catalog.
     pub(crate) fn store(&mut self, disk: &Disk) -> Result<(), Error> {
-        if let Some(pack) = self.writing.take() {
-            disk.at("sync", own(&pack_name(pack.number)), |_| pack.file.sync_data())?;
-            stored::sync_names(disk)?;
-        }
+        self.close_pack(disk)?;
         self.catalog.bytes = self.stored_bytes();
         let mut output = Output::begin(disk, CATALOG)?;
         output.push(&CatalogPart::Start(self.catalog.clone()))?;
@@ -171,7 +219,22 @@ impl Vault {
     }
 
     pub(crate) fn has(&self, hash: Hash) -> bool {
-        self.blocks.contains_key(&hash)
+        self.blocks.get(&hash).is_some_and(|location| !self.missing_packs.contains(&location.pack))
+    }
+
+    /// The copies that have a block in a missing pack.
+    pub(crate) fn copies_in_missing_packs(&self, disk: &Disk) -> Result<Vec<WallTime>, Error> {
+        let mut copies = Vec::new();
+        if self.missing_packs.is_empty() {
+            return Ok(copies);
+        }
+        for taken in self.catalog.copies.keys() {
+            let hashes = stored::read_hashes(disk, own(&index_name(*taken)), |_| true)?.unwrap_or_default();
+            if hashes.iter().any(|hash| self.blocks.contains_key(hash) && !self.has(*hash)) {
+                copies.push(*taken);
+            }
+        }
+        Ok(copies)
     }
 
     /// Whether the block was added since the catalog was stored.
@@ -247,7 +310,12 @@ impl Vault {
 
     /// The blocks that a copy has in the roots that the host has now. Nothing if its index is missing or damaged.
     pub(crate) fn needs(disk: &Disk, taken: WallTime) -> Result<Option<Vec<Hash>>, Error> {
-        stored::read_hashes(disk, own(&index_name(taken)), |root| disk.files.roots().iter().any(|name| name == root))
+        Self::needs_in(disk, taken, disk.files.roots())
+    }
+
+    /// The same for the roots with these names.
+    pub(crate) fn needs_in(disk: &Disk, taken: WallTime, roots: &[String]) -> Result<Option<Vec<Hash>>, Error> {
+        stored::read_hashes(disk, own(&index_name(taken)), |root| roots.contains(root))
     }
 
     /// Forgets the blocks that no listed copy has, stores the catalog, and frees the room of all that it does not name.
@@ -272,7 +340,7 @@ impl Vault {
         let mut named = packs.iter().copied().map(pack_name).collect_set();
         named.extend(self.catalog.copies.keys().copied().map(index_name));
         remove_files(disk, |name| !named.contains(name))?;
-        for pack in thinned.intersection(&packs) {
+        for pack in thinned.intersection(&packs).filter(|pack| !self.missing_packs.contains(pack)) {
             self.punch_gaps(disk, *pack)?;
         }
         Ok(())

@@ -86,6 +86,38 @@ pub struct ArchivistReport {
     #[doc(hidden)]
     #[serde(default, with = "Since::<5>")]
     pub dropped: DroppedCopies,
+    /// The held copies that this standby could not complete if it became the owner now.
+    #[doc(hidden)]
+    #[serde(default, with = "Since::<5>")]
+    pub dropped_by_promotion: Vec<WallTime>,
+    /// Only the host of the data reports this.
+    #[doc(hidden)]
+    #[serde(default, with = "Since::<5>")]
+    pub restore_space: Option<RestoreSpace>,
+}
+
+/// The free bytes in which a host can stage a restore, excluding each disk's reserve.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RestoreSpace {
+    /// In the node's data directory.
+    pub node: u64,
+    /// On another disk that has some of the data.
+    pub other: u64,
+}
+
+impl RestoreSpace {
+    /// The fewest bytes to free, so that the replaced files and the download each fit on one of the disks.
+    #[must_use]
+    pub fn shortfall(self, replaced: u64, download: u64) -> u64 {
+        let together = replaced.saturating_add(download).saturating_sub(self.node.max(self.other));
+        if self.other == 0 {
+            return together;
+        }
+        let larger = replaced.max(download).saturating_sub(self.node.max(self.other));
+        let smaller = replaced.min(download).saturating_sub(self.node.min(self.other));
+        together.min(larger.saturating_add(smaller))
+    }
 }
 
 /// The times of copies that a host removed before their time.
@@ -96,6 +128,8 @@ pub struct DroppedCopies {
     pub for_space: Option<WallTime>,
     /// The held copy that was removed last because too many were held.
     pub at_limit: Option<WallTime>,
+    /// A held copy that was removed because the files that it depended on changed.
+    pub incomplete: Option<WallTime>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -10,7 +10,7 @@ use postroad_cluster::{
         WorkloadAction,
         archivist::view::{
             ArchivistReport, ArchivistView, DroppedCopies, Errand, ErrandReport, ErrandState, KeptCopy, KeptKind,
-            RepositoryView, StrayLink, Task,
+            RepositoryView, RestoreSpace, StrayLink, Task,
         },
         backup::{
             BackupAction, BackupCause, BackupError, BackupLog, BackupSettings, BackupStep, BackupTarget, Backups,
@@ -216,7 +216,10 @@ pub(super) fn check(golden: &mut Golden) {
     golden.check_since(LEVEL, "workload.report.archivist", &report());
 
     let mut report = report();
-    let dropped = DroppedCopies { for_space: Some(TAKEN), at_limit: Some(WallTime(7)) };
-    report.archivists.get_mut(&name("api")).unwrap().dropped = dropped;
+    let dropped = DroppedCopies { for_space: Some(TAKEN), at_limit: Some(WallTime(7)), incomplete: Some(WallTime(8)) };
+    let archivist = report.archivists.get_mut(&name("api")).unwrap();
+    archivist.dropped = dropped;
+    archivist.dropped_by_promotion = vec![WallTime(9)];
+    archivist.restore_space = Some(RestoreSpace { node: 10, other: 11 });
     golden.check_since(Level(5), "workload.report.dropped", &report);
 }

@@ -25,6 +25,7 @@ use tokio::{
 use crate::support::{cases, ms, run, seconds};
 
 mod failures;
+mod held;
 mod keeping;
 mod restores;
 

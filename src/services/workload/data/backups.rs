@@ -236,8 +236,14 @@ impl BackupStore for SystemData {
         Box::pin(async move { this.download(&repository, &snapshot, data).await })
     }
 
-    fn fetch_all(&self, repository: Repository, snapshot: String, data: WantedData) -> BackupFuture<Download> {
+    fn fetch_all(
+        &self,
+        repository: Repository,
+        snapshot: String,
+        data: WantedData,
+        target: String,
+    ) -> BackupFuture<Download> {
         let this = self.clone();
-        Box::pin(async move { this.download_all(&repository, &snapshot, &data.workload).await })
+        Box::pin(async move { this.download_all(&repository, &snapshot, &data, &target).await })
     }
 }

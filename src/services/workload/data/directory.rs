@@ -12,7 +12,7 @@ use postroad_actors::ports::data::WantedData;
 use postroad_copier::{Error, files::Files};
 use rustix::fs::{Access, AtFlags, CWD, accessat};
 
-use super::{Found, SystemData, fitness, layout, make_directory, on_disk};
+use super::{Found, SystemData, fitness, layout, make_directory, on_disk, overflow::OverflowFiles, staging::Disks};
 
 /// The most empty directories that may be there already. An earlier try leaves those above the roots.
 const EMPTY_DIRECTORIES_MAX: usize = 1_000;
@@ -123,7 +123,9 @@ impl SystemData {
         }
         let node = self.node.clone();
         let rights = user.clone();
-        let make_room = move || -> Result<Vec<PathBuf>, Error> {
+        let mut disks = Disks { node: node.clone(), workload: workload.clone(), paths: Vec::new() };
+        disks.paths.extend(data.iter().map(|found| found.path.clone()));
+        let make_room = move || -> Result<(PathBuf, Vec<PathBuf>), Error> {
             let top = judge(&directory, &node, &data)?;
             let paths: Vec<PathBuf> = places.iter().map(|place| top.join(place)).collect();
             let prepared = match &rights {
@@ -131,13 +133,16 @@ impl SystemData {
                 None => prepare(&top, &paths),
             };
             match prepared {
-                Ok(true) => Ok(paths),
+                Ok(true) => Ok((top, paths)),
                 Ok(false) => Err(refusal(&directory, "is not empty. Name a new directory, or an empty one")),
                 Err(error) => Err(cannot_write(&directory, &error, rights.map(|user| user.user))),
             }
         };
-        let paths = on_disk(move || Ok(make_room())).await??;
-        self.files(Some(self.own(workload.as_str())), Found::at(roots, paths), user).await
+        let (top, paths) = on_disk(move || Ok(make_room())).await??;
+        disks.paths.push(top);
+        let own = self.own(workload.as_str());
+        let files = self.files(Some(own.clone()), Found::at(roots, paths), user).await?;
+        Ok(OverflowFiles::wrap(files, &own, disks))
     }
 }
 

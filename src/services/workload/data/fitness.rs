@@ -86,10 +86,19 @@ fn file_system<'a>(mounts: &'a str, path: &Path) -> Option<&'a str> {
     mount(mounts, path)?.split_once(" - ")?.1.split(' ').next()
 }
 
+pub(super) fn mount_point(path: &Path) -> Option<PathBuf> {
+    let mounts = fs::read("/proc/self/mountinfo").ok()?;
+    point_of(mount(&String::from_utf8_lossy(&mounts), path)?).map(PathBuf::from)
+}
+
+fn point_of(line: &str) -> Option<String> {
+    Some(line.split(' ').nth(4)?.replace(r"\040", " ").replace(r"\011", "\t").replace(r"\134", r"\"))
+}
+
 /// The line of the mount that has a path. Of several at one point, the last is on top.
 fn mount<'a>(mounts: &'a str, path: &Path) -> Option<&'a str> {
     let entry = |line: &'a str| {
-        let point = line.split(' ').nth(4)?.replace(r"\040", " ").replace(r"\011", "\t").replace(r"\134", r"\");
+        let point = point_of(line)?;
         path.starts_with(&point).then_some((point.len(), line))
     };
     mounts.lines().filter_map(entry).max_by_key(|(depth, _)| *depth).map(|(_, line)| line)

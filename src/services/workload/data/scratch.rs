@@ -13,14 +13,11 @@ use std::{
 use postroad_cluster::id::Name;
 use postroad_runtime::locks::lock;
 
+use super::staging;
 use crate::workload::restic::Turn;
 
-/// Where each workload has its scratch directory, in the data directory.
-const DIRECTORY: &str = "scratch";
-
-/// The part of the disk that stays free for the node's store and the workloads, as it does for the copier.
-const RESERVE_DIVISOR: u64 = 20;
-const RESERVE_BYTES_MAX: u64 = 2 << 30;
+/// Where each workload has its scratch directory, or a symbolic link to it, in the data directory.
+pub(super) const DIRECTORY: &str = "scratch";
 
 #[derive(Clone, Debug)]
 pub(super) struct Scratches {
@@ -73,33 +70,46 @@ impl Scratch {
         self.path.join("files")
     }
 
-    /// Deletes the directory, and follows no link.
+    /// Deletes the directory, and follows no link inside it.
     pub(super) fn clear(&self) -> io::Result<()> {
-        match fs::remove_dir_all(&self.path) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-            Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {
-                make_writable(&self.path)?;
-                fs::remove_dir_all(&self.path)
-            }
-            removed => removed,
-        }
+        let Ok(directory) = fs::read_link(&self.path) else { return remove_tree(&self.path) };
+        remove_tree(&directory)?;
+        staging::unlink(&directory, &self.path)
     }
 
     /// Leaves nothing in the directory but an empty [`Self::files`].
     pub(super) fn renew(&self) -> io::Result<()> {
+        self.renew_in(None)
+    }
+
+    /// The same, optionally in a directory on another disk.
+    pub(super) fn renew_in(&self, directory: Option<&Path>) -> io::Result<()> {
         self.clear()?;
-        DirBuilder::new().recursive(true).mode(0o700).create(self.files())
+        let mut builder = DirBuilder::new();
+        builder.recursive(true).mode(0o700);
+        if let Some((directory, parent)) = directory.zip(self.path.parent()) {
+            // Files stay behind if their disk was not mounted when they were to be deleted.
+            remove_tree(directory)?;
+            builder.create(parent)?;
+            staging::create_linked(directory, &self.path)?;
+        }
+        builder.create(self.files())
     }
 
     /// How many bytes may still be written there.
     pub(super) fn room(&self) -> io::Result<u64> {
-        let disk = rustix::fs::statvfs(&self.path)?;
-        // Some file systems report no size at all.
-        if disk.f_blocks == 0 {
-            return Ok(u64::MAX);
+        staging::free_bytes(&self.path)
+    }
+}
+
+fn remove_tree(top: &Path) -> io::Result<()> {
+    match fs::remove_dir_all(top) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+        Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {
+            make_writable(top)?;
+            fs::remove_dir_all(top)
         }
-        let reserve = (disk.f_blocks.saturating_mul(disk.f_frsize) / RESERVE_DIVISOR).min(RESERVE_BYTES_MAX);
-        Ok(disk.f_bavail.saturating_mul(disk.f_frsize).saturating_sub(reserve))
+        removed => removed,
     }
 }
 

@@ -5,7 +5,7 @@ use postroad_cluster::{
     id::SecretKeyId,
     sealed::{Ciphertext, Sealed},
     workload::{
-        archivist::view::{ArchivistReport, DroppedCopies, KeptCopy, KeptKind},
+        archivist::view::{ArchivistReport, DroppedCopies, KeptCopy, KeptKind, RestoreSpace},
         backup::{BackupCause, BackupError, BackupSettings, BackupTarget, FailedBackup, LastBackup, MadeBackup},
         data::{DataRoot, Ownership, SET_BACK},
         restore::{Restore, RestoreOrder, RestoreOutcome, RestoreSource, Restored},
@@ -129,12 +129,20 @@ fn a_dropped_copy_is_a_problem_and_lack_of_space_comes_first() {
         (None, Some(WallTime(0xa)), Some("--release")),
         (Some(WallTime(0xb)), Some(WallTime(0xa)), Some("postroad workload restore api")),
     ] {
-        let archivist = ArchivistReport { dropped: DroppedCopies { for_space, at_limit }, ..keeping(&[]) };
+        let archivist =
+            ArchivistReport { dropped: DroppedCopies { for_space, at_limit, incomplete: None }, ..keeping(&[]) };
         let (status, problems) = look(with_standby(), reports(vec![(2, archivist)]));
         let hint = with_code(&problems, "WORKLOAD_COPY_DROPPED").map(|problem| problem.hint.as_str());
         assert_eq!(hint.is_some(), expected.is_some(), "{hint:?}");
         assert!(hint.unwrap_or_default().ends_with(expected.unwrap_or_default()), "{hint:?}");
-        assert_eq!(status.dropped_copies.iter().any(|copy| copy.id == "c2-a" && copy.was_held), at_limit.is_some());
+        assert_eq!(status.dropped_copies.iter().any(|copy| copy.id == "c2-a"), at_limit.is_some());
+    }
+}
+
+#[test]
+fn a_restore_may_use_two_disks_but_splits_neither_of_its_parts() {
+    for (node, other, expected) in [(180, 0, 0), (100, 0, 80), (10, 180, 0), (80, 100, 0), (90, 90, 10), (60, 60, 60)] {
+        assert_eq!(RestoreSpace { node, other }.shortfall(80, 100), expected, "{node} {other}");
     }
 }
 

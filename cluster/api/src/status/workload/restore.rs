@@ -29,6 +29,10 @@ pub struct Moment {
     /// Whether another cluster wrote this backup, so that it is restored only by its id.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub is_foreign: bool,
+    /// Whether the standby reports that it could not keep this held copy if it became the owner now.
+    #[doc(hidden)]
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_dropped_by_promotion: bool,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -113,8 +117,31 @@ pub struct DroppedCopy {
     pub id: String,
     pub age_seconds: u64,
     pub node: String,
-    /// Whether too many copies were held. Otherwise the host was short of disk space, and has no earlier copy left.
-    pub was_held: bool,
+    pub cause: DropCause,
+}
+
+/// Why a copy was dropped. The most urgent cause comes first.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+#[doc(hidden)]
+pub enum DropCause {
+    /// The host was short of disk space, and has no earlier copy left.
+    NoSpace,
+    /// The copy was held, and the files that it depended on changed.
+    Incomplete,
+    TooManyHeld,
+    /// One of a later release.
+    #[serde(other)]
+    Unknown,
+}
+
+/// A host of the data that may not have the disk space for a restore.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[doc(hidden)]
+pub struct RestoreShortfall {
+    pub node: String,
+    /// An upper bound, because the replaced files are stored compressed.
+    pub missing_bytes: u64,
 }
 
 impl MomentKind {

@@ -36,7 +36,11 @@ use super::{
     on_own_disk,
 };
 use crate::workload::{
-    data::{Found, NOWHERE, SystemData, layout, scratch::Scratch},
+    data::{
+        Found, NOWHERE, SystemData, layout,
+        scratch::{self, Scratch},
+        staging::{Disks, is_ample},
+    },
     restic::{Contents, Restic, failure},
 };
 
@@ -46,7 +50,7 @@ const ROOM_INTERVAL: Duration = Duration::from_millis(200);
 /// The most roots that a manifest may list. This is far more than a workload can have.
 const ROOTS_MAX: usize = 1_000;
 
-const MAKE_ROOM: &str = "Make room on that disk";
+const MAKE_ROOM: &str = "Free that space. Without --to, a restore also needs space for the files that it replaces";
 
 /// A path of a snapshot that was restored below `top`, if that has one of these kinds there.
 fn locate(top: &Path, path: &str, kinds: &[Kind]) -> Option<PathBuf> {
@@ -109,58 +113,70 @@ async fn room(scratch: &Scratch) -> Result<u64, BackupError> {
     on_own_disk(move || scratch.room()).await
 }
 
-async fn check_room(restic: &Restic, contents: &Contents, scratch: &Scratch) -> Result<(), BackupError> {
-    let room = room(scratch).await?;
-    if contents.bytes <= room {
-        return Ok(());
+/// Moves the empty scratch directory to the disk that is best for the download, and checks that the download fits.
+async fn choose_disk(restic: &Restic, contents: &Contents, scratch: &Scratch, disks: Disks) -> Result<(), BackupError> {
+    let measured = disks.clone();
+    let space = on_own_disk(move || measured.space()).await?;
+    let free = space.node.max(space.other);
+    let mut needed = contents.bytes;
+    let mut advice = MAKE_ROOM;
+    if needed > free {
+        // Only the manifest knows how much of that are holes and hard links.
+        let text = restic.read(contents, &format!("/{}", manifest::FILE), manifest::BYTES_MAX).await?;
+        let stored_bytes = Manifest::parse(&text)?.stored_bytes;
+        if stored_bytes > free || restic.restores_holes() {
+            needed = stored_bytes;
+        } else {
+            advice = "Free that space, or install restic 0.15 or later, which fills no holes in files";
+        }
     }
-    // Only the manifest knows how much of that are holes and hard links.
-    let text = restic.read(contents, &format!("/{}", manifest::FILE), manifest::BYTES_MAX).await?;
-    let stored_bytes = Manifest::parse(&text)?.stored_bytes;
-    let (needed, advice) = if stored_bytes > room {
-        (stored_bytes, MAKE_ROOM)
-    } else if restic.restores_holes() {
-        return Ok(());
-    } else {
-        (contents.bytes, "Make room on that disk, or install restic 0.15 or later, which fills no holes in files")
-    };
-    let what = format!(
-        "the download needs {} in the node's data directory, which has {} beside its reserve",
-        bytes(needed),
-        bytes(room)
-    );
-    Err(failure(BackupCause::Full, &what, advice))
+    if needed > free {
+        let place = if space.other > space.node { "the data" } else { "the node's data directory" };
+        let what = format!(
+            "the download needs {} more on the disk of {place}, which has {} beside its reserve",
+            bytes(needed - free),
+            bytes(free)
+        );
+        return Err(failure(BackupCause::Full, &what, advice));
+    }
+    let scratch = scratch.clone();
+    on_own_disk(move || scratch.renew_in(disks.choose(scratch::DIRECTORY, needed)?.as_deref())).await
 }
 
 /// Ends when only the reserve is left. The manifest may lie, and others write to the disk too.
-async fn wait_until_full(scratch: &Scratch) -> BackupError {
+async fn wait_until_full(scratch: &Scratch, contents: &Contents) -> BackupError {
     loop {
         sleep(ROOM_INTERVAL).await;
         if room(scratch).await == Ok(0) {
-            return failure(BackupCause::Full, "the node's data directory has no room for the download", MAKE_ROOM);
+            let size = bytes(contents.bytes);
+            let what = format!("the disk of {} filled up during a download of {size}", scratch.path.display());
+            return failure(BackupCause::Full, &what, "Free some space there");
         }
     }
 }
 
 impl SystemData {
-    /// Restores a snapshot into the workload's scratch directory.
+    /// Restores a snapshot into the workload's scratch directory, which may be on the disk of one of `roots`.
     async fn restore_to_scratch(
         &self,
         repository: &Repository,
         snapshot: &str,
         workload: &Name,
+        roots: &[DataRoot],
     ) -> Result<Scratch, BackupError> {
         let scratch = self.scratches.take(workload).await;
         let restic = self.restic(repository, Purpose::Read).await?.holding(scratch.turn.clone());
         let renewed = scratch.clone();
         on_own_disk(move || renewed.renew()).await?;
         let contents = restic.contents(snapshot).await?;
-        check_room(&restic, &contents, &scratch).await?;
+        if !is_ample(room(&scratch).await?, contents.bytes) {
+            choose_disk(&restic, &contents, &scratch, self.disks(workload, roots).await).await?;
+        }
         let top = scratch.files();
         tokio::select! {
             biased;
             restored = restic.restore(&contents, &top) => restored?,
-            error = wait_until_full(&scratch) => return Err(error),
+            error = wait_until_full(&scratch, &contents) => return Err(error),
         }
         Ok(scratch)
     }
@@ -181,9 +197,13 @@ impl SystemData {
         &self,
         repository: &Repository,
         snapshot: &str,
-        workload: &Name,
+        data: &WantedData,
+        target: &str,
     ) -> Result<Download, BackupError> {
-        let scratch = self.restore_to_scratch(repository, snapshot, workload).await?;
+        let workload = &data.workload;
+        let mut places = data.roots.clone();
+        places.push(DataRoot::of_path(target));
+        let scratch = self.restore_to_scratch(repository, snapshot, workload, &places).await?;
         let top = scratch.files();
         let (roots, paths) = on_own_disk(move || Ok(find_all_roots(&top))).await??;
         Ok(Download { files: self.open_download(workload, roots.clone(), paths).await?, roots })
@@ -195,7 +215,7 @@ impl SystemData {
         snapshot: &str,
         data: WantedData,
     ) -> Result<Arc<dyn Files>, BackupError> {
-        let scratch = self.restore_to_scratch(repository, snapshot, &data.workload).await?;
+        let scratch = self.restore_to_scratch(repository, snapshot, &data.workload, &data.roots).await?;
         let top = scratch.files();
         let searched = top.clone();
         let roots = data.roots.clone();
