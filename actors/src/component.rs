@@ -144,7 +144,24 @@ impl<'a> StatusInput<'a> {
     }
 }
 
-impl StatusInput<'_> {
+impl<'a> StatusInput<'a> {
+    /// The input for a state that no running node has, such as a backup.
+    pub(crate) fn without_reports(state: Arc<ClusterState>, now: WallTime, seen: &'a ProblemAges) -> Self {
+        Self {
+            me: NodeId(0),
+            now,
+            names: state.nodes.iter().map(|(node, record)| (*node, record.name.clone())).collect(),
+            agreed: Some(state),
+            reports: BTreeMap::new(),
+            heard: BTreeMap::new(),
+            applied: BTreeMap::new(),
+            present: None,
+            releases: BTreeMap::new(),
+            control_voters: BTreeSet::new(),
+            seen,
+        }
+    }
+
     /// The name of a node, or its ID if the name is unknown.
     pub(crate) fn name(&self, node: NodeId) -> String {
         self.names.get(&node).map_or_else(|| node.to_string(), ToString::to_string)

@@ -12,6 +12,7 @@ thread_local! {
     static LOST_DATA_FORGOTTEN: Cell<bool> = const { Cell::new(false) };
     static ORDER_FAULT: Cell<Option<OrderFault>> = const { Cell::new(None) };
     static POSITIONS_IGNORED: Cell<bool> = const { Cell::new(false) };
+    static RECOVERY_FAULT: Cell<Option<RecoveryFault>> = const { Cell::new(None) };
     static RELAYS_DEAF: Cell<bool> = const { Cell::new(false) };
     static STAND_INS_IGNORED: Cell<bool> = const { Cell::new(false) };
     static REQUESTS_OVERLOOKED: Cell<bool> = const { Cell::new(false) };
@@ -168,4 +169,27 @@ pub fn break_verdicts(fault: Option<VerdictFault>) {
 #[doc(hidden)]
 pub fn verdict_fault() -> Option<VerdictFault> {
     planted::read(&VERDICT_FAULT)
+}
+
+/// A defect in how a workload is recovered.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum RecoveryFault {
+    /// A backup is offered although a check has found it damaged.
+    DamageIgnored,
+    /// The standby's copy is proposed even if a backup is newer.
+    CopyPreferred,
+    /// The revision of a backup is pruned from the history like any other.
+    RevisionPruned,
+}
+
+/// Sets or clears the injected defect in recoveries.
+#[doc(hidden)]
+pub fn break_recoveries(fault: Option<RecoveryFault>) {
+    RECOVERY_FAULT.set(fault);
+}
+
+#[doc(hidden)]
+pub fn has_recovery_fault(fault: RecoveryFault) -> bool {
+    planted::read(&RECOVERY_FAULT) == Some(fault)
 }

@@ -1,6 +1,9 @@
 //! The workloads as people see them: where each replica runs, who votes on that, and why one does not run.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
 #[doc(hidden)]
 pub use postroad_api::status::workload::verdict::{Forecast, Outcome, Verdict};
@@ -11,6 +14,7 @@ pub use postroad_api::status::workload::{
 use postroad_cluster::{
     id::{Name, NodeId},
     printable::cleaned,
+    state::ClusterState,
     workload::{
         ingress::{HttpAddress, HttpAddresses},
         lease::{VoterId, Wanted},
@@ -21,10 +25,11 @@ use postroad_cluster::{
         view::{ReplicaReport, VoteReport, WorkloadReport},
     },
 };
+use postroad_core::time::WallTime;
 
 pub(crate) use self::backups::cluster_backups;
-use crate::component::StatusInput;
 pub use crate::deprecated::in_workload_status::*;
+use crate::{component::StatusInput, problem::ProblemAges};
 
 mod advice;
 mod backups;
@@ -56,6 +61,13 @@ pub(super) fn workloads(input: &StatusInput<'_>) -> Vec<WorkloadStatus> {
         view.add_verdicts(state, &mut statuses);
     }
     statuses
+}
+
+/// The workloads of a cluster's backup, for which no node has reported.
+#[doc(hidden)]
+#[must_use]
+pub fn workloads_in_backup(state: Arc<ClusterState>, now: WallTime) -> Vec<WorkloadStatus> {
+    workloads(&StatusInput::without_reports(state, now, &ProblemAges::default()))
 }
 
 /// What a workload cannot do until its new lease is confirmed. Only the replica's node knows when that will be, so the
@@ -135,6 +147,7 @@ impl View<'_> {
             cleanups: Vec::new(),
             dropped_copies: Vec::new(),
             restore_shortfall: None,
+            restore_history: self.restore_history(record),
             verdict: None,
         };
         if status.replicas.is_empty() {

@@ -31,7 +31,11 @@ pub mod format;
 mod output;
 pub mod page;
 pub mod query;
+#[doc(hidden)]
+pub mod recovery;
 pub mod request;
+#[doc(hidden)]
+pub mod restore_points;
 mod spelling;
 pub mod status;
 pub mod types;

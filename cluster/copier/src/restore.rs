@@ -9,6 +9,7 @@
 //! After a crash the mark is still there, and [`undo_restore`] writes the held copy back.
 
 mod rewrite;
+mod standby;
 
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -83,7 +84,11 @@ impl Restore {
         let work = self.site.work(files);
         match source {
             Source::Own { taken } => {
-                let index = work.on(&self.vault, move |vault, disk| vault.index(disk, taken)).await?;
+                let index = work.on(&self.vault, move |vault, disk| match vault.index(disk, taken)? {
+                    None => standby::newest_index(disk, taken),
+                    listed => Ok(listed),
+                });
+                let index = index.await?;
                 *self.wanted.lock() = index.ok_or_else(fetch::no_longer_kept)?;
             }
             Source::Standby { stream, workload, term, taken } => {
@@ -144,6 +149,7 @@ impl Restore {
             }
             let roots = roots_in(&wanted, disk);
             let before = mark_half_restored(disk, vault, &present, &roots, now)?;
+            standby::detach_copies(disk, vault)?;
             let origin = download.as_deref().map_or(Origin::Vault(vault), Origin::Download);
             rewrite(disk, origin, &mut present, &mut wanted, &roots, &walk.shared())?;
 

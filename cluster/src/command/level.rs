@@ -23,6 +23,7 @@ use crate::{
         change::{Change, DataStep, ReplicaOrder, RolloutStep},
         data::Origin,
         ingress::HttpAddresses,
+        restore::RestoreAction,
     },
 };
 
@@ -158,7 +159,10 @@ fn of_workload(action: &WorkloadAction) -> Level {
         {
             Level(3)
         }
-        WorkloadAction::Backup(BackupAction::Repair { .. } | BackupAction::Release { .. }) => Level(5),
+        WorkloadAction::Backup(BackupAction::Repair { .. } | BackupAction::Release { .. })
+        | WorkloadAction::Restore {
+            action: RestoreAction::BeginOnStandby(..) | RestoreAction::UseRevision(_), ..
+        } => Level(5),
         WorkloadAction::Backup(_) | WorkloadAction::Restore { .. } => Level(4),
         WorkloadAction::Data { .. } => Level(3),
         WorkloadAction::Put { spec, .. } => of_listeners(&spec.consumers),

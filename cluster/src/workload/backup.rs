@@ -13,6 +13,7 @@ pub use self::snapshot_id::{is_same_snapshot, is_snapshot_id};
 use self::{
     contents::{Baseline, Contents, HeldBackup},
     lineage::Lineage,
+    revisions::RecordedBackup,
     verification::{CheckOutcome, DataPart, Verification},
 };
 use crate::{
@@ -25,6 +26,7 @@ pub mod history;
 mod images;
 pub mod lineage;
 pub mod location;
+pub mod revisions;
 pub mod scheduler;
 mod snapshot_id;
 pub mod verification;
@@ -80,6 +82,9 @@ pub struct WorkloadBackups {
     pub baseline: Option<Baseline>,
     #[serde(default, with = "Since::<5>")]
     pub held: Option<HeldBackup>,
+    /// The last successful backups, oldest first.
+    #[serde(default, with = "Since::<5>")]
+    pub recorded: Vec<RecordedBackup>,
 }
 
 /// How the backups to one repository have gone.

@@ -105,6 +105,10 @@ pub const FAILURES_PROPOSED_MAX: usize = 64;
 /// The most revisions, and the most rollouts, that a workload keeps. Operators rarely go back further.
 pub const HISTORY_MAX: usize = 10;
 
+/// The most backups of a workload whose revisions the log records. This covers the nightly backups that retention keeps.
+#[doc(hidden)]
+pub const RECORDED_BACKUPS_MAX: usize = 10;
+
 /// The most bytes of the revisions and rollouts of all workloads, so that the cluster's state fits one message. There is
 /// room for two revisions of each workload at [`SPEC_BYTES_OF_ALL_MAX`].
 pub const HISTORY_BYTES_OF_ALL_MAX: usize = 5 * SPEC_BYTES_OF_ALL_MAX / 2;

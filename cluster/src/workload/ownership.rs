@@ -142,6 +142,12 @@ impl WorkloadRecord {
             || self.restores.is_awaited
     }
 
+    /// Whether the promotion in progress was started for a restore, which continues on the new owner.
+    pub(super) fn is_promoting_for_restore(&self) -> bool {
+        let change = self.ownership.as_ref().and_then(|ownership| ownership.change);
+        change.zip(self.restores.current.as_ref()).is_some_and(|(change, restore)| change.id == restore.id)
+    }
+
     /// Whether the node list and the ownership allow a node to receive copies.
     pub(super) fn may_get_copies(&self, node: NodeId) -> bool {
         let is_free =

@@ -89,6 +89,10 @@ pub enum RestoreAction {
     Release(BTreeSet<(NodeId, WallTime)>),
     /// This node is to get the data, in the place of an owner that has no host.
     ChooseHost(NodeId),
+    /// Promotes this standby, which then restores the order's restore point before anything starts there.
+    BeginOnStandby(NodeId, RestoreOrder),
+    /// Rolls back to this revision immediately, so that the current revision does not start on restored data.
+    UseRevision(u32),
 }
 
 /// What the leader has found out about a restore.

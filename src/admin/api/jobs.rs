@@ -224,8 +224,9 @@ fn describe_snapshots(snapshots: Result<Vec<Snapshot>, BackupError>) -> Result<V
         failure.details(json!({ "cause": BackupFault::from(error.cause) }))
     })?;
     let mut listed = Vec::new();
-    for Snapshot { id, taken, bytes, files, is_foreign, .. } in snapshots {
-        listed.push(ListedBackup { snapshot: id, taken, bytes, files, is_foreign });
+    for Snapshot { id, taken, bytes, files, is_foreign, cluster, .. } in snapshots {
+        let cluster = cluster.as_ref().map(ToString::to_string);
+        listed.push(ListedBackup { snapshot: id, taken, bytes, files, is_foreign, cluster });
     }
     Ok(json!(listed))
 }

@@ -18,6 +18,7 @@ use clap::Args;
 use postroad_admin::console::prose::wrap;
 use postroad_api::{
     endpoint,
+    recovery::Phase,
     types::recovery::{ConnectControl, NodesOff},
 };
 use postroad_client::{Client, ssh::Target};
@@ -34,7 +35,7 @@ use self::{
     dns::DnsReport,
     plan::{ClusterView, LostNode, RecoveryPlan, Strategy, list},
     shared_settings::SharedSettings,
-    workloads::{Outcome, Round},
+    workloads::{Outcome, Workloads},
 };
 use super::{
     Hosts,
@@ -151,10 +152,11 @@ impl Command {
             authority: authority.as_ref(),
             client: &client,
         };
+        let mut workloads = Workloads::new(&client, recovery.lost_hosts(&view));
         if backup.is_none() {
             declare_off(&client, &recovery)?;
             records.save()?;
-            workloads::bring_back(&client, &recovery, Round::BeforeHosts)?;
+            workloads.recover(Phase::BeforeNewHosts)?;
         }
         let mut warnings = work.prepare()?;
         if let Some(backup) = &backup {
@@ -164,7 +166,7 @@ impl Command {
         warnings.extend(shared_settings.apply());
         work.complete()?;
         warnings.extend(finish_restore(&client, &plan));
-        let outcomes = workloads::bring_back(&client, &recovery, Round::Last)?;
+        let outcomes = workloads.recover(Phase::AfterNewHosts)?;
         let remaining =
             ManualSteps { dns: DnsReport::check(&client, &plan), settings: shared_settings.not_restored(&plan) };
         let report = self.report(context, &desired, &plan, &recovery, &outcomes, &remaining);

@@ -1,5 +1,4 @@
-//! `postroad workload restore`: lists the moments of a workload's data, and returns to one once the operator has seen
-//! what that sets aside.
+//! `postroad workload restore`: lists a workload's restore points, and restores one after showing what will be lost.
 
 mod follow;
 mod moments;
@@ -9,16 +8,14 @@ mod when;
 use clap::Args;
 use postroad_api::{
     Failure, Output, endpoint,
+    restore_points::{RestorePoints, Selector},
     status::workload::{
-        WorkloadStatus,
+        WorkloadState, WorkloadStatus,
         restore::{Moment, MomentKind, RestoreStatus},
     },
-    types::{
-        Workload,
-        backups::{MomentSource, WorkloadRestoreOrder},
-    },
+    types::{Workload, backups::WorkloadRestoreOrder},
 };
-use postroad_client::plan::{data, present};
+use postroad_client::plan::{data, present, restore};
 use postroad_cluster::{
     id::Name,
     refusal::{Refusal, code},
@@ -26,10 +23,7 @@ use postroad_cluster::{
 use postroad_host::output::{format::now, progress::ProgressOutput, shell::quoted};
 use serde_json::json;
 
-use self::{
-    moments::{Moments, size},
-    when::{When, date},
-};
+use self::{moments::size, when::date};
 use crate::cli::{Context, confirm_by, read};
 
 #[derive(Debug, Args)]
@@ -63,11 +57,11 @@ impl Restore {
             return follow::cancel(context, &self.workload);
         }
         let when = match &self.at {
-            Some(text) => Some(When::parse(text, now())?),
-            None if self.undo => Some(When::Undo),
+            Some(text) => Some(when::parse(text, now())?),
+            None if self.undo => Some(Selector::Undo),
             None => None,
         };
-        if let Some(When::At(time)) = when {
+        if let Some(Selector::At(time)) = when {
             let progress = ProgressOutput::new(context.style, context.global.json);
             progress.line(format!("Looking for the latest restore point at or before {}", date(time)));
         }
@@ -75,80 +69,120 @@ impl Restore {
         let answer = present::settled_workload(&client, &self.workload)?;
         let workload: Workload = read(&answer)?;
         let (status, host) = host_of_restore(&workload)?;
+        let standby = status.standby_for_restore();
+        let mut points = RestorePoints::of_copies(status);
         let Some(when) = when else {
-            let mut moments = Moments::of_copies(status);
-            moments.add_backups(&client, host);
-            let data = json!({ "moments": moments.all, "silent_hosts": status.silent_hosts });
-            return Ok(Output { data, human: moments.list(context.style), ..answer }.warn(moments.warnings()));
+            moments::add_backups(&mut points, &client, standby.unwrap_or(host));
+            let data = json!({ "moments": points.all, "silent_hosts": status.silent_hosts });
+            let human = moments::list(&points, context.style);
+            return Ok(Output { data, human, ..answer }.warn(moments::warnings(&points)));
         };
         super::data::promote::require_leader(&answer, &format!("{} cannot be restored", self.workload))?;
-        // A command that is repeated follows the restore of the first, whose moment need not be listed any more.
+        // A repeated command follows the first one's restore, whose restore point may no longer be listed.
         if let Some(restore) = &status.restore
-            && when == When::Id(restore.moment.clone())
+            && when == Selector::Id(restore.moment.clone())
             && restore.directory == self.to
         {
             return follow::follow(context, answer, status, restore.id, self.detach);
         }
-        status.check_host_for_restore(host)?;
-        let mut moments = Moments::of_copies(status);
-        if when.may_mean_backup() {
-            moments.add_backups(&client, host);
+        let standby = standby.filter(|_| self.to.is_none());
+        status.check_host_for_restore(standby.unwrap_or(host))?;
+        if when::may_mean_backup(&when) {
+            moments::add_backups(&mut points, &client, standby.unwrap_or(host));
         }
-        if let Some(restore) = &status.restore {
-            if !self.repeats(restore, &when, &moments) {
+        // A restore on an owner that has become unreachable ends when the standby takes over.
+        if let Some(restore) = status.restore.as_ref().filter(|restore| standby.is_none_or(|node| node == restore.node))
+        {
+            if !self.repeats(restore, &when, &points) {
                 return Err(in_progress(&self.workload, restore));
             }
             return follow::follow(context, answer, status, restore.id, self.detach);
         }
-        self.begin(context, &moments, moments.choose(&when)?, host)
+        let point = moments::choose(&points, &when)?;
+        // A promotion gives the same data, and needs no disk space.
+        if standby.is_some() && points.choose(&Selector::StandbyCopy) == Ok(point) {
+            return super::data::promote::promote(context, &self.workload, standby, self.yes, self.detach);
+        }
+        self.begin(context, &points, point, host, standby)
     }
 
-    /// Whether this command asks for the restore that is under way.
-    fn repeats(&self, restore: &RestoreStatus, when: &When, moments: &Moments<'_>) -> bool {
-        let is_same_moment = match when {
-            // An undo that writes has made a held copy of its own, which is newer than the one that it returns to.
-            When::Undo => {
-                moments.all.iter().any(|moment| moment.id == restore.moment && moment.kind == MomentKind::BeforeRestore)
+    /// Whether this command asks for the restore that is in progress.
+    fn repeats(&self, restore: &RestoreStatus, when: &Selector, points: &RestorePoints<'_>) -> bool {
+        let is_same_point = match when {
+            // An undo that is writing has made a held copy of its own, which is newer than the one that it restores.
+            Selector::Undo => {
+                points.all.iter().any(|point| point.id == restore.moment && point.kind == MomentKind::BeforeRestore)
             }
-            _ => moments.choose(when).is_ok_and(|moment| moment.id == restore.moment),
+            _ => points.choose(when).is_ok_and(|point| point.id == restore.moment),
         };
-        is_same_moment && restore.directory == self.to
+        is_same_point && restore.directory == self.to
     }
 
-    fn begin(&self, context: &Context, moments: &Moments<'_>, moment: &Moment, host: &str) -> Result<Output, Failure> {
+    /// If `standby` is set, that node replaces the unreachable `owner` first.
+    fn begin(
+        &self,
+        context: &Context,
+        points: &RestorePoints<'_>,
+        point: &Moment,
+        owner: &str,
+        standby: Option<&str>,
+    ) -> Result<Output, Failure> {
         let name = &self.workload;
+        let status = points.status;
         let progress = ProgressOutput::new(context.style, context.global.json);
-        for line in moments.warnings() {
+        for line in moments::warnings(points) {
             progress.line(progress.style().warning(line));
         }
-        for line in describe(moments.status, moment) {
+        for line in describe(status, point) {
             progress.line(line);
         }
         // Loading images replaces nothing, so there is nothing to confirm.
-        if self.to.is_none() && moments.status.has_data {
-            for line in consequences(moments.status, host) {
+        if self.to.is_none() && status.has_data {
+            let host = standby.unwrap_or(owner);
+            let mut loss = loss(name, point);
+            let mut lines = describe_revision(points, point, host);
+            if standby.is_some() {
+                lines.push(format!(
+                    "The owner {owner} is unreachable. If it returns first, {name} starts there and nothing is restored"
+                ));
+                lines.push(format!("{owner} keeps its files, but does not start {name} again. Nothing is merged"));
+                loss = format!("{host} becomes the owner, {loss}");
+            }
+            for line in lines.into_iter().chain(consequences(status, host)) {
                 progress.line(line);
             }
-            let loss = loss(name, moment);
             confirm_by(name.as_str(), self.yes, &loss)?;
             if self.yes {
                 progress.line(&loss);
             }
         }
-        // The moment is named exactly, so that no other is restored than the one that was shown.
-        let source = match &moment.snapshot {
-            Some(snapshot) => MomentSource::Backup { snapshot: snapshot.clone(), taken: moment.taken },
-            None => MomentSource::Copy { id: moment.id.clone() },
+        let source = restore::source(point);
+        let order = match standby {
+            Some(node) => WorkloadRestoreOrder::BeginOnStandby { node: node.to_owned(), source },
+            None => WorkloadRestoreOrder::Begin { source, directory: self.to.clone() },
         };
-        let order = WorkloadRestoreOrder::Begin { source, directory: self.to.clone() };
         let (accepted, answer) = context.call(endpoint::WORKLOAD_RESTORE.with(name, &order))?;
         let under_way = accepted.status.as_ref().and_then(|status| status.restore.as_ref());
         let id = under_way.map(|restore| restore.id).or(accepted.entry).unwrap_or(accepted.as_of);
-        let mut output = follow::follow(context, answer, moments.status, id, self.detach)?;
-        output.data["moment"] = json!(moment);
-        // People have read them before the question.
-        Ok(if context.global.json { output.warn(moments.warnings()) } else { output })
+        let mut output = follow::follow(context, answer, status, id, self.detach)?;
+        output.data["moment"] = json!(point);
+        // Without `--json`, the warnings were printed before the confirmation.
+        Ok(if context.global.json { output.warn(moments::warnings(points)) } else { output })
     }
+}
+
+/// Warns if the restore point belongs to a revision with other images, because a restore does not change the program.
+fn describe_revision(points: &RestorePoints<'_>, point: &Moment, host: &str) -> Vec<String> {
+    let name = &points.status.name;
+    let (Some(target), Some(current)) = (points.rollback_target(point), points.status.revision) else {
+        return Vec::new();
+    };
+    let effect = if points.missing_images(host).is_some() {
+        format!("cannot start afterwards, because {host} does not have the images of revision {current}")
+    } else {
+        format!("stays on revision {current}")
+    };
+    vec![format!("Revision {target} wrote this data. {name} {effect}"), follow::advice_on_images(name, Some(target))]
 }
 
 /// A workload's status, and the host that restores its data or its images.
@@ -215,7 +249,9 @@ fn describe(status: &WorkloadStatus, moment: &Moment) -> Vec<String> {
 /// What a restore of the workload's own files does, and how it is undone.
 fn consequences(status: &WorkloadStatus, host: &str) -> [String; 2] {
     let name = &status.name;
-    let stop = if status.is_wanted() {
+    let stop = if status.state == WorkloadState::Down {
+        format!("{host} first gets and verifies the files. {name} then starts on them")
+    } else if status.is_wanted() {
         format!("{host} first gets and verifies the files. {name} then stops briefly, and starts on them")
     } else {
         format!("{host} first gets and verifies the files. {name} is stopped, and stays so")

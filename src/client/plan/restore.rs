@@ -1,21 +1,21 @@
-//! The moments of a workload's data, and following a restore to its end. A restore is in the cluster's log, so it needs
-//! neither this client nor the present leader.
+//! Lists a workload's backups, and follows a restore to its end. A restore is recorded in the cluster's log, so it
+//! depends on neither this client nor the current leader.
 
-use std::{
-    cmp::Reverse,
-    time::{Duration, Instant},
-};
+use std::time::{Duration, Instant};
 
 use postroad_api::{
     Failure, Output,
+    restore_points::RestorePoints,
     status::workload::{
         WorkloadStatus,
-        restore::{Moment, MomentKind, RestoreOutcomeStatus},
+        restore::{Moment, RestoreOutcomeStatus},
     },
-    types::{Task, backups::ListedBackup},
+    types::{
+        Task,
+        backups::{ListedBackup, MomentSource},
+    },
 };
-use postroad_cluster::{id::Name, workload::backup::is_snapshot_id};
-use postroad_core::{collect::StableSort as _, time::WallTime};
+use postroad_cluster::id::Name;
 
 use super::{
     jobs,
@@ -30,33 +30,21 @@ const HOST_SILENCE_MAX: Duration = Duration::from_mins(3);
 /// How long the replica is watched after a restore, for the length of the gap. A database recovers sooner.
 const START_MAX: Duration = Duration::from_mins(2);
 
-/// The backups of a workload, as the host of its data lists them.
-pub fn backups(client: &Client, name: &Name, host: &str, now: WallTime) -> Result<Vec<Moment>, Failure> {
-    let listed: Vec<ListedBackup> = jobs::run(client, host, Task::ListBackups { workload: name.clone() })?;
-    let mut moments = Vec::new();
-    for ListedBackup { snapshot, taken, bytes, files, is_foreign } in listed {
-        // The cluster would refuse any other id, and whatever is listed must be restorable.
-        if is_snapshot_id(&snapshot) {
-            moments.push(Moment {
-                id: Moment::id_of_backup(&snapshot),
-                taken,
-                age_seconds: now.since(taken).as_secs(),
-                kind: MomentKind::Backup,
-                node: None,
-                snapshot: Some(snapshot),
-                bytes,
-                files,
-                is_foreign,
-                ..Moment::default()
-            });
-        }
-    }
-    Ok(moments)
+/// How long a host may keep reporting missing images after a restore that should have loaded them.
+const IMAGES_MAX: Duration = Duration::from_secs(20);
+
+/// Asks a host of a workload's data for the workload's backups.
+pub fn backups(client: &Client, name: &Name, host: &str) -> Result<Vec<ListedBackup>, Failure> {
+    jobs::run(client, host, Task::ListBackups { workload: name.clone() })
 }
 
-/// Puts the newest moment first. A copy goes before a backup of the same moment, because it needs no download.
-pub fn sort(moments: &mut [Moment]) {
-    moments.stable_sort_by_key(|moment| (Reverse(moment.taken), moment.kind == MomentKind::Backup));
+/// Identifies a restore point exactly, so that the cluster restores the one that the operator saw.
+#[must_use]
+pub fn source(point: &Moment) -> MomentSource {
+    match &point.snapshot {
+        Some(snapshot) => MomentSource::Backup { snapshot: snapshot.clone(), taken: point.taken },
+        None => MomentSource::Copy { id: point.id.clone() },
+    }
 }
 
 /// How following a restore has ended.
@@ -123,7 +111,11 @@ fn await_start(watch: &mut Watch<'_>, report: &mut dyn FnMut(Progress<'_>)) -> R
                 return Ok(true);
             }
             let is_stuck = status.half_restored().is_some_and(|cleanup| cleanup.failure.is_some());
-            if !status.is_wanted() || status.last_failure() > failed || is_stuck {
+            let points = RestorePoints::of_copies(status);
+            let lacks_images =
+                status.last_restore.as_ref().is_some_and(|last| points.missing_images(&last.node).is_some())
+                    && (points.rollback_target_of_last_restore().is_some() || began.elapsed() > IMAGES_MAX);
+            if !status.is_wanted() || status.last_failure() > failed || is_stuck || lacks_images {
                 break;
             }
         }

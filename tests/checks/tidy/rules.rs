@@ -332,7 +332,13 @@ pub(crate) const ORDER: &[Order] = &[
     },
     Order {
         source: "cluster/api/src/",
-        layers: &["format", "failure output query spelling status", "compat envelope page request types", "endpoint"],
+        layers: &[
+            "format",
+            "failure output query spelling status",
+            "compat envelope page request types",
+            "endpoint restore_points",
+            "recovery",
+        ],
         why: "an endpoint names the types that it carries",
     },
     Order {

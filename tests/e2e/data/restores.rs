@@ -86,6 +86,30 @@ fn emptied_data_raises_an_alert_and_one_command_returns_to_the_held_copy() {
 }
 
 #[test]
+fn an_earlier_copy_is_restored_while_the_owner_is_off() {
+    let Some(mut fleet) = running() else { return };
+    let data = fleet.data(FRA);
+    let intact = texts(&data);
+    fs::write(data.join("a"), "a table was dropped").unwrap();
+    fs::write(data.join("later"), "1").unwrap();
+    await_copy_of(&fleet, 5);
+    let earlier = await_moment(fleet.hosts(), "app", "earlier-copy");
+    fleet.hosts().until(0, "workload show app", |shown| shown["status"]["reason"].is_null());
+    fleet.kill(FRA);
+
+    let hosts = fleet.hosts();
+    hosts.until(0, "workload data app", |data| data["unreachable"][0] == "fra-1");
+    let restore = format!("workload restore app --at {earlier}");
+    hosts.say(0, &restore).failed(3, "NOT_CONFIRMED");
+    hosts.say(0, &format!("{restore} --yes")).done();
+    assert_eq!((texts(&fleet.data(PAR)), starts(&fleet, PAR) <= 1), (intact, true));
+    hosts.until(0, "workload data app", |data| data["owner"] == "par-1" && data["replaced"][0]["node"] == "fra-1");
+
+    hosts.say(0, "workload restore app --undo --yes").done();
+    assert_eq!(texts(&fleet.data(PAR))["a"], "a table was dropped");
+}
+
+#[test]
 fn an_owner_that_was_set_back_overwrites_nothing_until_the_operator_chooses() {
     let Some(mut fleet) = running() else { return };
     let copier = fleet.hosts().path("data-1/copies/app");

@@ -94,10 +94,8 @@ fn deleted_data(workload: &WorkloadStatus) -> Option<Finding> {
         "most of the data of workload {name} was deleted, so {node} holds its copy from before that, which is {} old",
         copy.age()
     );
-    let last = workload.last_restore.as_ref();
-    let is_restored = last.is_some_and(|last| last.moment == *id && last.was_writing && last.failure.is_none());
-    let first = if is_restored {
-        "The data was restored to that copy".to_owned()
+    let first = if workload.when_rewound_to(copy.taken).is_some() {
+        "The data was restored from before the deletion, and the copy is still held".to_owned()
     } else {
         format!("To return to that copy: postroad workload restore {name} --at {id}")
     };

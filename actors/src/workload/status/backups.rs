@@ -165,7 +165,7 @@ fn obstacle(record: &WorkloadRecord) -> Option<&'static str> {
         Some("its data is passing to another node")
     } else if ownership.is_some_and(|ownership| ownership.is_doubted) {
         Some("its hosts have not shown yet who owns its data")
-    } else if record.awaits_images_of_rollout() {
+    } else if record.awaits_images_of_rollout() || record.awaits_end_of_update() {
         Some("it is being updated")
     } else if record.backup_host().is_some() {
         None

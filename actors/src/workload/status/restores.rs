@@ -8,12 +8,14 @@ use postroad_api::status::workload::{
         CleanupStatus, DropCause, DroppedCopy, Moment, MomentKind, RestoreOutcomeStatus, RestoreShortfall,
         RestoreStatus,
     },
+    restore_history::RestoreHistory,
 };
 use postroad_cluster::{
     id::{Name, NodeId, Version},
     printable::shortened,
     workload::{
         archivist::view::{ArchivistReport, ErrandState, KeptCopy, KeptKind},
+        backup::lineage::ClusterId,
         data::SET_BACK,
         limits::DATA_REASON_BYTES_MAX,
         record::WorkloadRecord,
@@ -21,6 +23,7 @@ use postroad_cluster::{
     },
 };
 use postroad_core::{collect::StableSort as _, time::WallTime};
+use postroad_trust::Fingerprint;
 
 use super::View;
 
@@ -99,6 +102,13 @@ impl View<'_> {
         (missing_bytes > 0).then(|| RestoreShortfall { node: self.input.name(node), missing_bytes })
     }
 
+    pub(super) fn restore_history(&self, record: &WorkloadRecord) -> Option<Box<RestoreHistory>> {
+        let state = self.input.agreed.as_ref().filter(|_| record.needs_backups())?;
+        let authority = state.authorities.first().map(|authority| Fingerprint::of(authority).to_string());
+        let cluster = ClusterId::new(&authority.unwrap_or_default(), state.workloads.backups.lineage.restored);
+        Some(Box::new(RestoreHistory::new(cluster.to_string(), &state.workloads, record)))
+    }
+
     fn describe_copy(&self, node: NodeId, copy: &KeptCopy) -> Moment {
         let kind = match copy.kind {
             KeptKind::Newest => MomentKind::NewestCopy,
@@ -139,7 +149,10 @@ impl View<'_> {
         status: &WorkloadStatus,
     ) -> RestoreStatus {
         let node = self.input.name(restore.node);
-        let waits_for = if restore.is_writing && !status.replicas.is_empty() {
+        let promotion = status.data.as_ref().and_then(|data| data.change.as_ref());
+        let waits_for = if let Some(promotion) = promotion.filter(|promotion| promotion.id == restore.id.0) {
+            promotion.summary()
+        } else if restore.is_writing && !status.replicas.is_empty() {
             format!("the replica is stopping on {node}")
         } else {
             self.errand_progress(name, record, restore.node, restore.id)

@@ -35,6 +35,8 @@ mod reason;
 mod replica;
 #[doc(hidden)]
 pub mod restore;
+#[doc(hidden)]
+pub mod restore_history;
 mod restore_reason;
 mod rollout;
 mod standby;
@@ -187,6 +189,10 @@ pub struct WorkloadStatus {
     #[doc(hidden)]
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub restore_shortfall: Option<Box<restore::RestoreShortfall>>,
+    /// Which revision belongs to each restore point. It is set if the workload has data or images of its own.
+    #[doc(hidden)]
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub restore_history: Option<Box<restore_history::RestoreHistory>>,
     /// What each loss would do to it. It is missing while the workload is stopped or has no reachable node, while no
     /// leader answers, and in the answers of earlier releases. `would_step_in`, `needs_control`, `no_room_without` and
     /// `single_points` are derived from it.

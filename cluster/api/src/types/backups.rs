@@ -163,6 +163,9 @@ pub struct ListedBackup {
     pub files: Option<u64>,
     /// Whether another cluster wrote it, while this one has backups of its own.
     pub is_foreign: bool,
+    /// The id of the cluster that wrote it. Release 0.4.0 did not record this.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub cluster: Option<String>,
 }
 
 /// What `workload restore` and `workload data --release` ask for.
@@ -181,6 +184,10 @@ pub enum WorkloadRestoreOrder {
     Release { copies: Vec<String> },
     /// This listed node is to get the data, in the place of an owner that was declared off and has no new host.
     ChooseHost { node: String },
+    /// This standby replaces an unreachable owner, as in a promotion, and starts on a restore point instead of its copy.
+    BeginOnStandby { node: String, source: MomentSource },
+    /// Rolls back without waiting for the images, which a restore may have yet to load. No replica may be running.
+    UseRevision { revision: u32 },
 }
 
 /// Where the moment of a restore is.

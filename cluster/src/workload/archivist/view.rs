@@ -285,6 +285,9 @@ impl WorkloadRecord {
     }
 
     fn errand_for(&self, node: NodeId) -> Option<Errand> {
+        if self.is_promoting_for_restore() {
+            return None;
+        }
         if let Some(restore) = self.restores.current.as_ref().filter(|restore| restore.node == node) {
             let task = Task::Restore { order: restore.order.clone(), may_write: restore.is_writing };
             return Some(Errand { id: restore.id, task });

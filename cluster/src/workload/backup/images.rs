@@ -30,4 +30,13 @@ impl WorkloadRecord {
         let is_rolling_out = self.history.rollout().is_some_and(|rollout| rollout.state.is_under_way());
         is_rolling_out && self.is_wanted() && !self.has_data()
     }
+
+    /// Whether a new backup has to wait for an update. It would otherwise contain the images of a revision that may fail
+    /// its trial, and not those of the revision that the workload then returns to.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn awaits_end_of_update(&self) -> bool {
+        let is_rolling_out = self.history.rollout().is_some_and(|rollout| rollout.state.is_under_way());
+        is_rolling_out && self.history.is_updating() && self.is_wanted() && self.has_own_image()
+    }
 }

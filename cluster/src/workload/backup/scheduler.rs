@@ -61,7 +61,7 @@ pub struct Agreed {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Subject {
     pub made: WallTime,
-    /// The node that makes its backups. Nothing while that is in question, or during a restore.
+    /// The node that makes its backups. Nothing while that is in question, or during a restore or an update.
     pub host: Option<NodeId>,
     pub has_password: bool,
     pub log: BackupLog,
@@ -123,7 +123,7 @@ impl Agreed {
             let backups = &record.backups;
             let subject = Subject {
                 made: unless_reset(record.made, time),
-                host: record.host_for_backup(),
+                host: record.host_for_backup().filter(|_| !record.awaits_end_of_update()),
                 has_password: backups.password.is_some(),
                 log: backups.log.as_of(time),
                 run: backups.run,

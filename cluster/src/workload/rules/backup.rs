@@ -1,6 +1,6 @@
 //! Backups: turned on and off, asked for, begun and ended.
 
-use postroad_core::time::WallTime;
+use postroad_core::{level::Level, time::WallTime};
 
 use super::refusals::{name_of, unknown};
 use crate::{
@@ -56,7 +56,14 @@ pub(crate) fn apply(
                 let Some(known) = records.workloads.get_mut(&name) else { continue };
                 let failed_before = known.backups.log.failure.is_some();
                 let held_before = known.backups.held.is_some();
+                let before = known.backups.clone();
                 advance(known, entry, step, verify_days);
+                if cluster.check_level(Level(5)).is_ok() {
+                    record_revision(known, &before);
+                    if outdates_cluster_backup(known, &before, &records.backups.cluster) {
+                        records.backups.cluster.requested = Some(entry.version);
+                    }
+                }
                 match (held_before, known.backups.held.is_some()) {
                     (false, true) => {
                         findings.push(format!("workload {name} lost data, so its previous backup is held"));
@@ -137,6 +144,7 @@ fn forget_runs(records: &mut WorkloadRecords) {
             log: findings(&known.backups.log),
             baseline: known.backups.baseline.take(),
             held: known.backups.held.take(),
+            recorded: core::mem::take(&mut known.backups.recorded),
             ..WorkloadBackups::default()
         };
     }
@@ -219,6 +227,29 @@ fn advance(known: &mut WorkloadRecord, entry: Entry, step: BackupStep, verify_da
         }
         (BackupStep::Begun | BackupStep::HandedOver { .. } | BackupStep::Ended { .. }, _) => {}
     }
+}
+
+/// Records the revision of a backup that has just succeeded. Any change of the revision would have ended its run.
+fn record_revision(known: &mut WorkloadRecord, before: &WorkloadBackups) {
+    if let Some(run) = before.run
+        && let Some(last) = known.backups.log.last.clone().filter(|last| Some(last) != before.log.last.as_ref())
+    {
+        let revision = known.revision_on(run.owner);
+        known.backups.record(&last.made, revision);
+    }
+}
+
+/// Whether a workload's backup has just revealed something that a restored cluster must know: a deletion, damage, or a
+/// revision that is newer than the cluster's last backup.
+fn outdates_cluster_backup(known: &WorkloadRecord, before: &WorkloadBackups, cluster: &BackupLog) -> bool {
+    let backups = &known.backups;
+    let damage = |backups: &WorkloadBackups| backups.log.verification.damage.clone().map(|open| open.damage);
+    if backups.held != before.held || damage(backups) != damage(before) {
+        return true;
+    }
+    let newest = backups.recorded.last().filter(|_| backups.recorded != before.recorded);
+    let revision = newest.and_then(|backup| known.history.revision(backup.revision));
+    revision.zip(cluster.last.as_ref()).is_some_and(|(revision, last)| revision.made > last.began)
 }
 
 /// Compares the backup that was just recorded with the previous one, and holds the previous one if data was lost.

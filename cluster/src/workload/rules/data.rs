@@ -55,7 +55,11 @@ pub(crate) fn settle(records: &mut WorkloadRecords, entry: Entry) {
     let WorkloadRecords { workloads, drained, .. } = records;
     for known in workloads.values_mut() {
         restore::settle(known, entry);
+        let was_promoting = known.is_promoting_for_restore();
         settle_ownership(known, entry, drained);
+        if was_promoting {
+            restore::settle(known, entry);
+        }
         backup::settle(known);
     }
 }

@@ -26,6 +26,22 @@ use crate::{
     },
 };
 
+impl WorkloadRecords {
+    /// Whether a revision is proven, and its data, secrets and definition are still available.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn can_roll_back(&self, known: &WorkloadRecord, number: u32) -> bool {
+        known.history().revision(number).is_some_and(
+            |Revision { template: Template { program, .. }, proven, .. }| {
+                proven.is_some()
+                    && data::spec::has_data_of(known, number)
+                    && program.secrets.iter().all(|used| self.secrets.of(used).is_some())
+                    && program.definition().is_none_or(|at| self.definitions.contains_key(&at))
+            },
+        )
+    }
+}
+
 /// The rollback target for a new rollout. This is the last proven revision, unless a rollback to it has just failed and
 /// another proven revision was serving.
 pub(super) fn fallback(records: &WorkloadRecords, known: &WorkloadRecord, cluster: &dyn ClusterInfo) -> Option<u32> {
@@ -40,13 +56,7 @@ pub(super) fn fallback(records: &WorkloadRecords, known: &WorkloadRecord, cluste
         return history.last_proven();
     }
     let can_run = |number: &u32| {
-        history.revision(*number).is_some_and(|Revision { template: Template { program, .. }, proven, .. }| {
-            proven.is_some()
-                && data::spec::has_data_of(known, *number)
-                && failed().all(|rollout| rollout.fallback != Some(*number))
-                && program.secrets.iter().all(|used| records.secrets.of(used).is_some())
-                && program.definition().is_none_or(|at| records.definitions.contains_key(&at))
-        })
+        records.can_roll_back(known, *number) && failed().all(|rollout| rollout.fallback != Some(*number))
     };
     let taken_back = failed().filter(|rollout| rollout.is_manual_rollback).map(|rollout| rollout.revision);
     // If a revision was rolled back during its trial, the previous revision was still serving.

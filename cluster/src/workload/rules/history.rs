@@ -88,14 +88,17 @@ pub(super) fn prune(records: &mut WorkloadRecords) {
     }
 }
 
-/// Prunes one unused revision, if there is one. The predecessor of the last proven revision is pruned last, so that a
-/// series of failed updates does not evict a rollback target.
+/// Prunes one unused revision, if there is one. The revisions of backups are pruned last. The predecessor of the last
+/// proven revision is pruned just before those, so that a series of failed updates does not evict a rollback target.
 fn forget_revision(record: &mut WorkloadRecord) -> bool {
     let used = in_use(record);
     let target = record.history.last_proven().and_then(|number| record.history.revision(number)?.previous);
+    let pinned = record.backups.pinned_revisions();
     let revisions = &mut record.history.revisions;
     let unused = revisions.iter().enumerate().filter(|(_, revision)| !used.contains(&revision.number));
-    let first = unused.min_by_key(|(_, revision)| (Some(revision.number) == target, revision.number));
+    let first = unused.min_by_key(|(_, revision)| {
+        (pinned.contains(&revision.number), Some(revision.number) == target, revision.number)
+    });
     first.map(|(index, _)| index).map(|index| revisions.remove(index)).is_some()
 }
 

@@ -44,6 +44,18 @@ pub(super) fn begin(
     }
     let node = known.settled_backup_host().ok_or_else(|| without_host(name, known))?;
     check_order(name, known, &order, cluster)?;
+    Ok(Applied::audited(start(known, entry, name, node, order, cluster)))
+}
+
+/// Records a validated restore on a node, and returns the audit message.
+pub(super) fn start(
+    known: &mut WorkloadRecord,
+    entry: Entry,
+    name: &Name,
+    node: NodeId,
+    order: RestoreOrder,
+    cluster: &dyn ClusterInfo,
+) -> String {
     let from = match &order.source {
         RestoreSource::Copy { node } => format!("a copy on {}", name_of(*node, cluster)),
         RestoreSource::Backup { snapshot } => format!("the backup {}", &snapshot[..8]),
@@ -57,7 +69,7 @@ pub(super) fn begin(
     let roots = known.data_roots();
     known.restores.current =
         Some(Restore { id: entry.version, began: entry.at, node, roots, order, is_writing: false });
-    Ok(Applied::audited(audit))
+    audit
 }
 
 fn without_host(name: &Name, known: &WorkloadRecord) -> Refusal {
@@ -92,7 +104,7 @@ fn without_host(name: &Name, known: &WorkloadRecord) -> Refusal {
     }
 }
 
-fn check_order(
+pub(super) fn check_order(
     name: &Name,
     known: &WorkloadRecord,
     order: &RestoreOrder,
@@ -211,7 +223,15 @@ pub(super) fn settle(known: &mut WorkloadRecord, entry: Entry) {
         known.restores.is_awaited = false;
     }
     let Some(restore) = &known.restores.current else { return };
-    if known.settled_backup_host() != Some(restore.node) {
+    if known.is_promoting_for_restore() {
+        return;
+    }
+    let promotion = known.ownership.as_ref().and_then(|ownership| ownership.outcome.as_ref());
+    if let Some(failure) =
+        promotion.filter(|ended| ended.change.id == restore.id).and_then(|ended| ended.failure.clone())
+    {
+        end(known, entry, Err(format!("its standby was not promoted: {failure}")));
+    } else if known.settled_backup_host() != Some(restore.node) {
         let why = if known.has_data() {
             "the data is passing to another node, or its node was removed"
         } else {

@@ -119,13 +119,31 @@ fn definitions_in_use(record: &WorkloadRecord) -> impl Iterator<Item = Version> 
     programs_in_use(record).filter_map(ProgramSpec::definition)
 }
 
-/// Prunes the definitions that no revision refers to. Without `keeps_history`, only the definitions in use are kept.
-fn forget_definitions(records: &mut WorkloadRecords, keeps_history: bool) {
+/// Which secrets and definitions are kept in addition to those in use. Each variant keeps more than the one before.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Retention {
+    InUse,
+    BackedUp,
+    History,
+}
+
+/// The programs of the revisions that belong to backups.
+fn backed_up_programs(records: &WorkloadRecords) -> impl Iterator<Item = &ProgramSpec> {
+    records.workloads.values().flat_map(|record| {
+        let numbers = record.backups.pinned_revisions().into_iter();
+        numbers.filter_map(|number| Some(&record.history.revision(number)?.template.program))
+    })
+}
+
+fn forget_definitions(records: &mut WorkloadRecords, retention: Retention) {
     if records.definitions.is_empty() {
         return;
     }
     let mut kept: BTreeSet<Version> = records.workloads.values().flat_map(definitions_in_use).collect_set();
-    if keeps_history {
+    if retention >= Retention::BackedUp {
+        kept.extend(backed_up_programs(records).filter_map(ProgramSpec::definition));
+    }
+    if retention == Retention::History {
         let revisions = records.workloads.values().flat_map(|record| &record.history.revisions);
         kept.extend(revisions.filter_map(|revision| revision.template.program.definition()));
     }
@@ -134,18 +152,22 @@ fn forget_definitions(records: &mut WorkloadRecords, keeps_history: bool) {
 
 /// Prunes the earlier versions that are no longer needed.
 pub(crate) fn forget_unused(records: &mut WorkloadRecords) {
-    forget_beyond(records, VERSIONS_FOR_HISTORY);
+    forget_beyond(records, Retention::History);
 }
 
-/// Prunes each secret's versions. It keeps the newest version, the versions in use, and any of the `for_history` newest
-/// versions that a revision in a history refers to.
-fn forget_beyond(records: &mut WorkloadRecords, for_history: usize) {
-    forget_definitions(records, for_history > 0);
+/// Prunes the definitions, and each secret's versions except the newest. For a history, only the newest few versions
+/// that its revisions refer to are kept.
+fn forget_beyond(records: &mut WorkloadRecords, retention: Retention) {
+    forget_definitions(records, retention);
     if records.secrets.0.values().all(|versions| versions.len() == 1) {
         return;
     }
-    let needed: BTreeSet<Version> =
+    let for_history = if retention == Retention::History { VERSIONS_FOR_HISTORY } else { 0 };
+    let mut needed: BTreeSet<Version> =
         records.workloads.values().flat_map(in_use).filter_map(|secret| secret.version).collect_set();
+    if retention >= Retention::BackedUp {
+        needed.extend(backed_up_programs(records).flat_map(|program| &program.secrets).filter_map(|used| used.version));
+    }
     let revisions = records.workloads.values().flat_map(|record| &record.history.revisions);
     let named: BTreeSet<Version> =
         revisions.flat_map(|revision| &revision.template.program.secrets).filter_map(|used| used.version).collect_set();
@@ -159,11 +181,13 @@ fn forget_beyond(records: &mut WorkloadRecords, for_history: usize) {
 }
 
 /// Brings the secrets and definitions within their limits. Versions that only a history refers to are evicted for a new
-/// value.
+/// value, and then those that only a backup needs.
 pub(super) fn make_room(records: &mut WorkloadRecords) -> Result<(), Refusal> {
     forget_unused(records);
-    if check_bounds(records).is_err() {
-        forget_beyond(records, 0);
+    for retention in [Retention::BackedUp, Retention::InUse] {
+        if check_bounds(records).is_err() {
+            forget_beyond(records, retention);
+        }
     }
     check_bounds(records)
 }

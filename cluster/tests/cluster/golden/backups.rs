@@ -186,6 +186,14 @@ fn check_level_5(golden: &mut Golden) {
         golden.check_since(level, &format!("command.workload.backup.{what}"), &command(action));
     }
 
+    for (what, action) in [
+        ("begin-on-standby", RestoreAction::BeginOnStandby(NodeId(2), order())),
+        ("use-revision", RestoreAction::UseRevision(7)),
+    ] {
+        let action = Action::Capability(WorkloadAction::Restore { name: name("api"), action }.into());
+        golden.check_since(level, &format!("command.workload.restore.{what}"), &command(action));
+    }
+
     let mut records = records();
     records.backups.cluster.verification = Verification {
         passed: Some(TAKEN),

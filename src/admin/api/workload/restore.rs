@@ -55,6 +55,26 @@ impl ApiState {
                 }
                 RestoreAction::Release(released)
             }
+            WorkloadRestoreOrder::BeginOnStandby { node, source } => {
+                state.check_level(Level(5))?;
+                let (node, _) = node_of(&state, &node)?;
+                let status = self.reported_status(name).await?;
+                if status.restore.is_none() && status.standby_for_restore() != Some(&named(&state, node)) {
+                    let message = format!("a standby restores {name} only while it is reachable and the owner is not");
+                    let hint = format!("Run the command again: postroad workload restore {name}");
+                    return Err(Refusal::new(code::DATA_OWNER_ANSWERS, message, hint).into());
+                }
+                RestoreAction::BeginOnStandby(node, to_order(&state, &status, source, None)?)
+            }
+            WorkloadRestoreOrder::UseRevision { revision } => {
+                state.check_level(Level(5))?;
+                if self.reported_status(name).await?.serving().next().is_some() {
+                    let message = format!("{name} is running, so it changes its revision only through a rollout");
+                    let hint = format!("Roll it back: postroad workload rollback {name}");
+                    return Err(Refusal::new(code::AVAILABILITY_NOT_STOPPED, message, hint).into());
+                }
+                RestoreAction::UseRevision(revision)
+            }
             // This writes anywhere on a host, so it has the same limit as a command in a replica.
             WorkloadRestoreOrder::Begin { directory: Some(_), .. } if call.forwarded => {
                 let message = "another node may not have files written into a directory";

@@ -1,8 +1,14 @@
 //! What a loss calls for, and what the operator has to know before it is done.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, sync::Arc};
 
-use postroad_api::{endpoint, status::workload::WorkloadStatus, types::Node};
+use postroad_actors::workload::status::workloads_in_backup;
+use postroad_api::{
+    endpoint,
+    recovery::{self, LostHosts},
+    status::workload::WorkloadStatus,
+    types::Node,
+};
 use postroad_client::{Client, ssh::Target};
 use postroad_cluster::{
     command::highest_role,
@@ -97,6 +103,7 @@ impl ClusterView {
     pub(super) fn from_backup(opened: &OpenedBackup) -> Self {
         let state = &opened.backup.state;
         let mut view = Self { level: state.level, taken: Some(opened.document.time), ..Self::default() };
+        view.workloads = workloads_in_backup(Arc::new(state.clone()), now());
         view.has_data_backups = state.workloads.backups.settings.is_some();
         if let Some(authority) = state.authorities.first() {
             view.roster.fingerprint = Fingerprint::of(authority).to_string();
@@ -251,15 +258,16 @@ impl RecoveryPlan {
             ));
         }
         if let Some(taken) = view.taken {
-            let data = if view.has_data_backups {
-                "Each workload whose data is lost returns to its latest backup."
-            } else {
-                "Backups of data were off, so each workload whose data is lost stays down."
-            };
             let age = relative_time(taken, now());
-            sentences.push(format!("The cluster returns to its backup of {age}, and later changes are lost. {data}"));
+            sentences.push(format!("The cluster returns to its backup of {age}, and later changes are lost."));
+            if view.has_data_backups {
+                sentences.push(
+                    "If a workload has a newer good backup than the one listed here, that backup and its revision are used."
+                        .to_owned(),
+                );
+            }
         }
-        sentences.extend(view.workloads.iter().filter_map(|status| self.describe_workload(status)));
+        sentences.extend(self.describe_workloads(view));
         if !self.silent.is_empty() {
             sentences.push(format!(
                 "No answer from {}, which you have not named. The cluster waits for what may run there.",
@@ -281,51 +289,17 @@ impl RecoveryPlan {
         sentences
     }
 
-    pub(super) fn is_named(&self, node: &str) -> bool {
-        self.named.iter().any(|name| name.as_str() == node)
+    pub(super) fn lost_hosts(&self, view: &ClusterView) -> LostHosts {
+        let names = |nodes: &[Name]| nodes.iter().map(Name::to_string).collect();
+        LostHosts { nodes: names(&self.named), unreplaced: names(&self.vacant), level: view.level }
     }
 
-    pub(super) fn is_vacant(&self, node: &str) -> bool {
-        self.vacant.iter().any(|name| name.as_str() == node)
-    }
-
-    /// Whether every node that may run the workload is lost, and none gets a new host.
-    pub(super) fn leaves_no_node(&self, status: &WorkloadStatus) -> bool {
-        !status.candidates.is_empty() && status.candidates.iter().all(|candidate| self.is_vacant(&candidate.node))
-    }
-
-    fn describe_workload(&self, status: &WorkloadStatus) -> Option<String> {
-        let name = &status.name;
-        let host = match &status.data {
-            Some(data) => &data.owner,
-            None if status.has_data => &status.candidates.first()?.node,
-            None => return None,
-        };
-        if !self.declared.iter().any(|node| node.as_str() == host) {
-            return None;
-        }
-        if self.leaves_no_node(status) {
-            return Some(format!("{name} stays down, because its data may be only on {host}, which gets no new host."));
-        }
-        let otherwise = if status.backup.is_some() {
-            "it returns to its latest backup, and loses what was written since"
-        } else {
-            "it stays down, because it has no backups"
-        };
-        let data = status.data.as_ref();
-        let standby = data.and_then(|data| data.standby.as_deref()).filter(|standby| !self.is_named(standby));
-        Some(match (standby, data.and_then(|data| data.copy)) {
-            (Some(standby), Some(copy)) => {
-                format!(
-                    "{name} goes on from its copy on {standby}, and loses what was written in the last {}.",
-                    copy.age()
-                )
-            }
-            (Some(standby), None) => format!(
-                "{name} goes on from its copy on {standby}, and loses what was written since. Without a copy {otherwise}."
-            ),
-            (None, _) => format!("{name} has lost all hosts of its data, so {otherwise}."),
-        })
+    fn describe_workloads(&self, view: &ClusterView) -> Vec<String> {
+        let lost = self.lost_hosts(view);
+        let is_declared = |node: &str| self.declared.iter().any(|declared| declared.as_str() == node);
+        // An earlier run may have brought a workload back.
+        let down = view.workloads.iter().filter(|status| status.serving().all(|replica| is_declared(&replica.node)));
+        down.flat_map(|status| recovery::describe(status, &lost, now())).collect()
     }
 }
 

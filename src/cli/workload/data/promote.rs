@@ -3,10 +3,8 @@
 use postroad_api::{
     Failure, Output, endpoint,
     format::time_of_day,
-    status::workload::{
-        DataStatus, WorkloadStatus,
-        restore::{Moment, MomentKind},
-    },
+    restore_points::{RestorePoints, Selector},
+    status::workload::{DataStatus, WorkloadStatus, restore::MomentKind},
     types::{Workload, WorkloadDataOrder},
 };
 use postroad_client::plan::{
@@ -54,7 +52,7 @@ pub(in crate::cli::workload) fn promote(
         loss = format!("{loss}. It stays down until {to} can start it");
     }
     if let Some(status) = before.status.as_ref().filter(|_| takes_copy) {
-        facts.extend(other_restore_points(status, data, to));
+        facts.extend(other_restore_points(status, to));
     }
     let progress = ProgressOutput::new(context.style, context.global.json);
     for line in &facts {
@@ -100,17 +98,30 @@ pub(in crate::cli::workload) fn require_leader(answer: &Output, effect: &str) ->
 }
 
 /// What the promotion of the standby `to` means for the other restore points.
-fn other_restore_points(status: &WorkloadStatus, data: &DataStatus, to: &str) -> Vec<String> {
+fn other_restore_points(status: &WorkloadStatus, to: &str) -> Vec<String> {
     let name = &status.name;
     let mut facts = Vec::new();
-    if let Some(backup) = status.backup.as_ref().and_then(|backup| backup.last.as_ref())
-        && data.copy.is_some_and(|copy| backup.taken > copy.taken)
+    let mut points = RestorePoints::of_copies(status);
+    points.add_recorded_backups(now());
+    let copy = points.choose(&Selector::StandbyCopy).ok();
+    if let Ok(best) = points.choose(&Selector::NewestGood)
+        && let Some(copy) = copy.filter(|copy| *copy != best)
     {
+        let why = match points.objection(copy) {
+            Some(objection) => format!("This copy {}", objection.as_str()),
+            None => "A backup is newer than this copy".to_owned(),
+        };
         facts.push(format!(
-            "The last backup is newer than this copy: it was taken {} ago. To use it, run this after the promotion: \
-             postroad workload restore {name} --at {}",
-            backup.age(),
-            Moment::id_of_backup(&backup.snapshot)
+            "{why}. To use the {}, taken {} ago, run this instead: postroad workload restore {name} --at {}",
+            best.summary(),
+            best.age(),
+            best.id
+        ));
+    }
+    if let Some(target) = copy.and_then(|copy| points.rollback_target(copy)) {
+        facts.push(format!(
+            "Revision {target} wrote this copy, and {name} stays on its current revision. To return to it afterwards: \
+             postroad workload rollback {name} {target}"
         ));
     }
     let on_standby = || status.kept_copies.iter().filter(|copy| copy.node.as_deref() == Some(to));
@@ -174,7 +185,10 @@ fn consequences(workload: &Workload, data: &DataStatus, to: &str) -> Result<(Vec
     }
     let copy =
         data.copy.ok_or_else(|| no_copy(name, data, format!("{name} cannot be promoted: {}", data.copy_summary())))?;
-    let taken = time_of_day(copy.taken);
+    // The list of restore points dates a copy by its host's clock, and both must show the same time.
+    let points = workload.status.as_ref().map(RestorePoints::of_copies);
+    let listed = points.as_ref().and_then(|points| points.choose(&Selector::StandbyCopy).ok());
+    let taken = time_of_day(listed.map_or(copy.taken, |listed| listed.taken));
     let fact = format!("The copy on {to} was taken at {taken}, {} ago", copy.age());
     let loss = format!("{to} becomes the owner, and {name} loses everything written after {taken}, {} ago", copy.age());
     Ok((vec![state, fact], loss))
@@ -189,18 +203,19 @@ mod tests {
     #[test]
     fn a_promotion_mentions_a_newer_backup_and_the_copies_that_it_discards() {
         for (backup_taken, is_mentioned) in [(1_000, false), (3_000, true)] {
-            let copy = |id: &str, kind: &str, node: &str| json!({ "id": id, "kind": kind, "node": node });
+            let copy =
+                |id: &str, kind: &str, node: &str| json!({ "id": id, "kind": kind, "node": node, "taken": 2_000 });
             let status: WorkloadStatus = serde_json::from_value(json!({
                 "name": "shop", "state": "down", "copies": [], "wanted": 1, "failover": "calm", "voters": [],
                 "candidates": [], "data": { "owner": "a", "standby": "b", "copy": { "taken": 2_000 } },
                 "backup": { "last": { "snapshot": "0123abcdef", "taken": backup_taken } },
                 "kept_copies": [
                     copy("newest", "newest-copy", "b"), copy("earlier", "earlier-copy", "b"),
-                    copy("deleted", "before-deletion", "b"), copy("elsewhere", "earlier-copy", "a"),
+                    copy("deleted", "before-set-back", "b"), copy("elsewhere", "earlier-copy", "a"),
                 ],
             }))
             .unwrap();
-            let facts = other_restore_points(&status, status.data.as_ref().unwrap(), "b");
+            let facts = other_restore_points(&status, "b");
             assert_eq!(facts[0].ends_with("postroad workload restore shop --at 0123abcd"), is_mentioned, "{facts:?}");
             let [discarded, held] = &facts[usize::from(is_mentioned)..] else { panic!("{facts:?}") };
             assert!(discarded.contains("copy earlier,") && held.contains("copy deleted "), "{facts:?}");

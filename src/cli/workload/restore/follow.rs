@@ -2,6 +2,7 @@
 
 use postroad_api::{
     Failure, Output, endpoint,
+    restore_points::{RestorePoints, Selector},
     status::workload::{WorkloadStatus, restore::RestoreOutcomeStatus},
     types::{Workload, backups::WorkloadRestoreOrder},
 };
@@ -16,7 +17,6 @@ use postroad_cluster::{id::Name, printable::printable};
 use postroad_host::output::progress::ProgressOutput;
 use serde_json::json;
 
-use super::moments::last_replaced;
 use crate::cli::{
     Context, read,
     workload::{change::waited, follow::interrupt::Interrupt, text, wait::wait},
@@ -92,7 +92,16 @@ fn conclude(context: &Context, followed: Followed, before: &WorkloadStatus) -> R
     };
     let mut lines = vec![format!("workload {name}: {}", ended.summary())];
     let has_loaded_images = ended.has_only_images && ended.failure.is_none();
-    let mut output = if status.is_wanted() && (ended.was_writing || has_loaded_images) {
+    let points = RestorePoints::of_copies(status);
+    let missing_images = points.missing_images(&ended.node).filter(|_| ended.was_writing && status.is_wanted());
+    let mut output = if let Some(why) = missing_images {
+        let human = format!(
+            "{name} cannot start, because {} does not have its images: {why}\n{}",
+            ended.node,
+            advice_on_images(name, points.rollback_target_of_last_restore())
+        );
+        Outcome::Failed.mark(Output { human, ..view.answer.clone() })
+    } else if status.is_wanted() && (ended.was_writing || has_loaded_images) {
         wait(context, name, Some(before), Goal::Running, None)?
     } else {
         Output { human: text::state(&view.workload), ..view.answer.clone() }
@@ -102,7 +111,20 @@ fn conclude(context: &Context, followed: Followed, before: &WorkloadStatus) -> R
     lines.extend(aftermath(status, &ended));
     output.human = lines.join("\n");
     output.data["down_ms"] = json!(gap.map(|gap| gap.as_millis() as u64));
-    Ok(if outcome == Outcome::Failed { outcome.mark(output) } else { waited(output) })
+    let has_failed = outcome == Outcome::Failed || missing_images.is_some();
+    Ok(if has_failed { Outcome::Failed.mark(output) } else { waited(output) })
+}
+
+/// What to do if the current revision's images are lost. `target` is the revision that wrote the restored data.
+pub(super) fn advice_on_images(name: &Name, target: Option<u32>) -> String {
+    match target {
+        Some(revision) => {
+            format!(
+                "To return to the revision that wrote this data, run after the restore: postroad workload rollback {name} {revision}"
+            )
+        }
+        None => format!("Deploy it again with --build or --push: postroad workload set {name}"),
+    }
 }
 
 /// What a restore that has ended leaves behind.
@@ -124,7 +146,7 @@ fn aftermath(status: &WorkloadStatus, ended: &RestoreOutcomeStatus) -> Vec<Strin
         let what = if ended.directory.is_some() { "nothing was written for" } else { "these were left untouched:" };
         lines.push(format!("That moment lacks a part of the data, so {what} {}", ended.untouched.join(", ")));
     }
-    if ended.was_writing && last_replaced(status).is_some() {
+    if ended.was_writing && RestorePoints::of_copies(status).choose(&Selector::Undo).is_ok() {
         lines.push(format!("To undo: postroad workload restore {name} --undo"));
         lines.push(format!("The replaced files take room on {node} until: postroad workload data {name} --release"));
     }

@@ -1,30 +1,16 @@
-//! The moments of a workload's data: their list, and the choice of one.
+//! Shows a workload's restore points, and explains why none matches what the operator asked for.
 
 use postroad_api::{
     Failure,
     format::{bytes, plural},
-    status::workload::{
-        WorkloadStatus,
-        restore::{Moment, MomentKind},
-    },
+    restore_points::{NoMatch, RestorePoints, Selector},
+    status::workload::restore::Moment,
 };
 use postroad_client::{Client, plan::restore};
-use postroad_cluster::{
-    limits::CLOCK_OFF_MIN,
-    refusal::{Refusal, code},
-};
-use postroad_core::time::WallTime;
+use postroad_cluster::refusal::{Refusal, code};
 use postroad_host::output::{format::now, result::Style, table::Table};
 
-use super::when::{When, date};
-
-pub(super) struct Moments<'a> {
-    pub(super) status: &'a WorkloadStatus,
-    /// The newest first.
-    pub(super) all: Vec<Moment>,
-    /// Why the backups are missing, although they are on and were asked for.
-    backups_failure: Option<String>,
-}
+use super::when::date;
 
 /// How large a moment is, as far as that is known.
 pub(super) fn size(moment: &Moment) -> String {
@@ -35,168 +21,122 @@ pub(super) fn size(moment: &Moment) -> String {
     }
 }
 
-/// The files that the last restore has replaced. Where there were none, an older held copy must not stand in for them.
-pub(super) fn last_replaced(status: &WorkloadStatus) -> Option<&Moment> {
-    let newest = status.kept_copies.iter().find(|copy| copy.kind == MomentKind::BeforeRestore)?;
-    // The copy has its host's time, and the restore the leader's.
-    if let Some(last) = &status.last_restore
-        && last.was_writing
-        && last.failure.is_none()
-        && newest.taken < last.began.before(CLOCK_OFF_MIN)
-    {
-        return None;
+/// Asks a host for the backups, if they are on.
+pub(super) fn add_backups(points: &mut RestorePoints<'_>, client: &Client, host: &str) {
+    let status = points.status;
+    if status.backup.is_none() {
+        return;
     }
-    Some(newest)
+    if status.silent_hosts.iter().any(|silent| silent == host) {
+        points.backups_failure = Some(format!("{host}, which would list them, does not answer"));
+        return;
+    }
+    match restore::backups(client, &status.name, host) {
+        Ok(listed) => points.add_listed_backups(&listed, now()),
+        Err(failure) => points.backups_failure = Some(failure.message),
+    }
 }
 
-impl<'a> Moments<'a> {
-    pub(super) fn of_copies(status: &'a WorkloadStatus) -> Self {
-        Self { status, all: status.kept_copies.clone(), backups_failure: None }
+/// Which restore points may be missing from the list, and why.
+pub(super) fn warnings(points: &RestorePoints<'_>) -> Vec<String> {
+    let status = points.status;
+    let mut warnings = Vec::new();
+    if status.has_data {
+        for node in &status.silent_hosts {
+            warnings.push(format!("{node} does not answer, so any copies there are left out"));
+        }
     }
+    if let Some(failure) = &points.backups_failure {
+        warnings.push(format!("the backups could not be listed, and are left out: {failure}"));
+    }
+    if let Some(damage) = status.backup.as_ref().and_then(|backup| backup.damage.as_ref()) {
+        warnings.push(damage.summary(status.name.as_str()));
+    }
+    warnings
+}
 
-    /// Asks the host of the data for the backups, if they are on.
-    pub(super) fn add_backups(&mut self, client: &Client, host: &str) {
-        let Some(status) = &self.status.backup else { return };
-        if self.status.silent_hosts.iter().any(|silent| silent == host) {
-            self.backups_failure = Some(format!("{host}, which would list them, does not answer"));
-            return;
+pub(super) fn list(points: &RestorePoints<'_>, style: Style) -> String {
+    let status = points.status;
+    let name = &status.name;
+    let mut lines = Vec::new();
+    if points.all.is_empty() {
+        lines.push(format!("no copy and no backup of {name} can be restored now"));
+    } else {
+        let mut table = Table::new(["id", "taken", ">age", "what", ">revision", "size"]);
+        for point in &points.all {
+            let revision = point.revision.map(|number| number.to_string()).unwrap_or_default();
+            table.row([point.id.clone(), date(point.taken), point.age(), point.summary(), revision, size(point)]);
         }
-        match restore::backups(client, &self.status.name, host, now()) {
-            Ok(backups) => {
-                for mut backup in backups {
-                    backup.is_damaged = status.is_damaged(&backup.id);
-                    self.all.push(backup);
-                }
-            }
-            Err(failure) => self.backups_failure = Some(failure.message),
-        }
-        restore::sort(&mut self.all);
+        lines.push(table.render_whole(style).trim_end().to_owned());
+        let what = if status.has_data { "return to one" } else { "load the images of one, which is all they hold" };
+        lines.push(format!("To {what}: postroad workload restore {name} --at ID"));
     }
+    if points.all.is_empty() && status.backup.is_some() {
+        lines.push(format!("To make a backup now: postroad backups run {name}"));
+    }
+    if let Some(restore) = &status.restore {
+        lines.push(format!("Now {}", restore.summary()));
+    }
+    if status.has_data && status.data.is_none() {
+        lines.push(format!("A standby would keep earlier copies: postroad workload set {name} --on NODE"));
+    }
+    if status.backup.is_none() {
+        lines.push("Backups are off. To turn them on: postroad backups set LOCATION --key-file FILE".to_owned());
+    }
+    lines.join("\n")
+}
 
-    /// Which moments may be missing, and why.
-    pub(super) fn warnings(&self) -> Vec<String> {
-        let mut warnings = Vec::new();
-        if self.status.has_data {
-            for node in &self.status.silent_hosts {
-                warnings.push(format!("{node} does not answer, so any copies there are left out"));
-            }
+pub(super) fn choose<'a>(points: &'a RestorePoints<'_>, selector: &Selector) -> Result<&'a Moment, Failure> {
+    let name = &points.status.name;
+    points.choose(selector).map_err(|no_match| match (no_match, selector) {
+        (NoMatch::UnknownId, Selector::Id(id)) => not_found(points, &format!("{name} has no restore point {id}")),
+        (NoMatch::Empty | NoMatch::UnknownId, _) => {
+            not_found(points, &format!("no copy and no backup of {name} can be restored now"))
         }
-        if let Some(failure) = &self.backups_failure {
-            warnings.push(format!("the backups could not be listed, and are left out: {failure}"));
+        (NoMatch::NothingToUndo, _) if !points.status.has_data => {
+            not_found(points, &format!("{name} has no data, so its restores replace nothing"))
         }
-        if let Some(damage) = self.status.backup.as_ref().and_then(|backup| backup.damage.as_ref()) {
-            warnings.push(damage.summary(self.status.name.as_str()));
+        (NoMatch::NothingToUndo, _) => {
+            not_found(points, &format!("no copy of {name} has the files that its last restore replaced"))
         }
-        warnings
-    }
+        (NoMatch::TooEarly { oldest }, _) => {
+            let message = format!(
+                "no restore point of {name} is that old; the oldest is the {} of {}, {} ago",
+                oldest.summary(),
+                date(oldest.taken),
+                oldest.age()
+            );
+            not_found(points, &message)
+                .hint(format!("To return to that: postroad workload restore {name} --at {}", oldest.id))
+        }
+        (NoMatch::BackupMayBeCloser { copy }, _) => {
+            let failure = points.backups_failure.as_deref().unwrap_or_default();
+            let message =
+                format!("a backup may be closer to that time than any copy, and none could be listed: {failure}");
+            let hint = format!(
+                "Fix that, or use the {}, which is {} old: postroad workload restore {name} --at {}",
+                copy.summary(),
+                copy.age(),
+                copy.id
+            );
+            Refusal::new(code::BACKUP_REPOSITORY, message, hint).into()
+        }
+    })
+}
 
-    pub(super) fn list(&self, style: Style) -> String {
-        let name = &self.status.name;
-        let mut lines = Vec::new();
-        if self.all.is_empty() {
-            lines.push(format!("no copy and no backup of {name} can be restored now"));
-        } else {
-            let mut table = Table::new(["id", "taken", ">age", "what", "size"]);
-            for moment in &self.all {
-                table.row([moment.id.clone(), date(moment.taken), moment.age(), moment.summary(), size(moment)]);
-            }
-            lines.push(table.render_whole(style).trim_end().to_owned());
-            let what =
-                if self.status.has_data { "return to one" } else { "load the images of one, which is all they hold" };
-            lines.push(format!("To {what}: postroad workload restore {name} --at ID"));
-        }
-        if self.all.is_empty() && self.status.backup.is_some() {
-            lines.push(format!("To make a backup now: postroad backups run {name}"));
-        }
-        if let Some(restore) = &self.status.restore {
-            lines.push(format!("Now {}", restore.summary()));
-        }
-        if self.status.has_data && self.status.data.is_none() {
-            lines.push(format!("A standby would keep earlier copies: postroad workload set {name} --on NODE"));
-        }
-        if self.status.backup.is_none() {
-            lines.push("Backups are off. To turn them on: postroad backups set LOCATION --key-file FILE".to_owned());
-        }
-        lines.join("\n")
-    }
-
-    pub(super) fn choose(&self, when: &When) -> Result<&Moment, Failure> {
-        match when {
-            When::Latest => self.latest_until(None),
-            When::At(time) => self.latest_until(Some(*time)),
-            When::Id(id) => self.with_id(id),
-            When::Undo if !self.status.has_data => {
-                Err(self.lacks(&format!("{} has no data, so its restores replace nothing", self.status.name)))
-            }
-            When::Undo => last_replaced(self.status).ok_or_else(|| {
-                self.lacks(&format!("no copy of {} has the files that its last restore replaced", self.status.name))
-            }),
-        }
-    }
-
-    fn with_id(&self, id: &str) -> Result<&Moment, Failure> {
-        let is_meant = |moment: &&Moment| {
-            moment.id == id || moment.snapshot.as_ref().is_some_and(|snapshot| snapshot.starts_with(id))
-        };
-        let found = self.all.iter().find(is_meant);
-        found.ok_or_else(|| self.lacks(&format!("{} has no moment {id}", self.status.name)))
-    }
-
-    /// The files that a restore has replaced are what the operator wanted to get away from, so a time never means them.
-    /// It never means a damaged backup or that of another cluster either.
-    fn latest_until(&self, time: Option<WallTime>) -> Result<&Moment, Failure> {
-        let name = &self.status.name;
-        let is_eligible =
-            |moment: &&Moment| moment.kind != MomentKind::BeforeRestore && !moment.is_damaged && !moment.is_foreign;
-        let timed: Vec<&Moment> = self.all.iter().filter(is_eligible).collect();
-        if let Some(chosen) = timed.iter().copied().find(|moment| time.is_none_or(|time| moment.taken <= time)) {
-            self.check_no_backup_is_closer(chosen)?;
-            return Ok(chosen);
-        }
-        let Some(oldest) = timed.last() else {
-            return Err(self.lacks(&format!("no copy and no backup of {name} can be restored now")));
-        };
-        let message = format!(
-            "no moment of {name} is that old; the oldest is the {} of {}, {} ago",
-            oldest.summary(),
-            date(oldest.taken),
-            oldest.age()
-        );
-        Err(self
-            .lacks(&message)
-            .hint(format!("To return to that: postroad workload restore {name} --at {}", oldest.id)))
-    }
-
-    /// Without the list of the backups, a copy is known to be the right moment only if the last backup is no newer.
-    fn check_no_backup_is_closer(&self, copy: &Moment) -> Result<(), Failure> {
-        let Some(failure) = &self.backups_failure else { return Ok(()) };
-        let last = self.status.backup.as_ref().and_then(|backup| backup.last.as_ref());
-        if last.is_some_and(|last| last.taken <= copy.taken) {
-            return Ok(());
-        }
-        let name = &self.status.name;
-        let message = format!("a backup may be closer to that time than any copy, and none could be listed: {failure}");
-        let hint = format!(
-            "Mend that; or take the {}, which is {} old: postroad workload restore {name} --at {}",
-            copy.summary(),
-            copy.age(),
-            copy.id
-        );
-        Err(Refusal::new(code::BACKUP_REPOSITORY, message, hint).into())
-    }
-
-    /// The failure for a moment that was not found. It says which ones could not be seen.
-    fn lacks(&self, found: &str) -> Failure {
-        let mut parts = vec![found.to_owned()];
-        parts.extend(self.warnings());
-        let code = if self.backups_failure.is_some() { code::BACKUP_REPOSITORY } else { code::DATA_NO_COPY };
-        let hint = format!("List the moments that exist: postroad workload restore {}", self.status.name);
-        Refusal::new(code, parts.join("; "), hint).into()
-    }
+/// The error for a restore point that was not found. It mentions the ones that could not be listed.
+fn not_found(points: &RestorePoints<'_>, message: &str) -> Failure {
+    let mut parts = vec![message.to_owned()];
+    parts.extend(warnings(points));
+    let code = if points.backups_failure.is_some() { code::BACKUP_REPOSITORY } else { code::DATA_NO_COPY };
+    let hint = format!("List the restore points: postroad workload restore {}", points.status.name);
+    Refusal::new(code, parts.join("; "), hint).into()
 }
 
 #[cfg(test)]
 mod tests {
+    use postroad_api::{status::workload::WorkloadStatus, types::backups::ListedBackup};
+    use postroad_core::time::WallTime;
     use serde_json::{Value, json};
 
     use super::*;
@@ -215,71 +155,72 @@ mod tests {
         serde_json::from_value(status).unwrap()
     }
 
-    fn backup(snapshot: &str, taken: u64) -> Moment {
-        let id = Moment::id_of_backup(snapshot);
-        let snapshot = Some(snapshot.to_owned());
-        Moment { id, taken: WallTime(taken), kind: MomentKind::Backup, snapshot, ..Moment::default() }
+    fn add(moments: &mut RestorePoints<'_>, snapshot: &str, taken: u64) {
+        let backup = ListedBackup { snapshot: snapshot.to_owned(), taken: WallTime(taken), ..ListedBackup::default() };
+        moments.add_listed_backups(&[backup], WallTime(taken));
     }
 
     /// The id of the chosen moment, or the code of the refusal.
-    fn chosen(moments: &Moments<'_>, when: &When) -> String {
-        moments.choose(when).map_or_else(|failure| failure.code.into_owned(), |moment| moment.id.clone())
+    fn chosen(moments: &RestorePoints<'_>, when: &Selector) -> String {
+        choose(moments, when).map_or_else(|failure| failure.code.into_owned(), |moment| moment.id.clone())
     }
 
-    fn at(ms: u64) -> When {
-        When::At(WallTime(ms))
+    fn at(ms: u64) -> Selector {
+        Selector::At(WallTime(ms))
     }
 
     #[test]
     fn a_time_means_the_latest_moment_at_or_before_it() {
         let status = status(&json!({}));
-        let mut moments = Moments::of_copies(&status);
-        moments.all.insert(0, backup("aaaaaaaa11", 20_000));
-        moments.all.extend([backup("bbbbbbbb22", 30_000), backup("cccccccc33", 10_000)]);
-        restore::sort(&mut moments.all);
+        let mut moments = RestorePoints::of_copies(&status);
+        add(&mut moments, "aaaaaaaa11", 20_000);
+        add(&mut moments, "bbbbbbbb22", 30_000);
+        add(&mut moments, "cccccccc33", 10_000);
         for (when, expected) in [
-            (When::Latest, "newest"),
+            (Selector::Latest, "newest"),
             (at(60_000), "newest"),
             (at(39_999), "bbbbbbbb"),
             (at(30_000), "bbbbbbbb"),
             (at(20_000), "earlier"),
             (at(19_999), "cccccccc"),
             (at(9_999), "DATA_NO_COPY"),
-            (When::Id("aaaaaaaa".to_owned()), "aaaaaaaa"),
-            (When::Id("aaaaaaaa11".to_owned()), "aaaaaaaa"),
-            (When::Id("replaced".to_owned()), "replaced"),
-            (When::Id("dddddddd".to_owned()), "DATA_NO_COPY"),
-            (When::Undo, "replaced"),
+            (Selector::Id("aaaaaaaa".to_owned()), "aaaaaaaa"),
+            (Selector::Id("aaaaaaaa11".to_owned()), "aaaaaaaa"),
+            (Selector::Id("replaced".to_owned()), "replaced"),
+            (Selector::Id("dddddddd".to_owned()), "DATA_NO_COPY"),
+            (Selector::Undo, "replaced"),
         ] {
             assert_eq!(chosen(&moments, &when), expected, "{when:?}");
         }
-        let failure = moments.choose(&at(0)).unwrap_err();
+        let failure = choose(&moments, &at(0)).unwrap_err();
         assert!(failure.message.contains("the oldest is the backup of 1970-01-01 00:00:10 UTC"), "{failure}");
         assert!(failure.hint.unwrap().ends_with("postroad workload restore shop --at cccccccc"));
     }
 
     #[test]
     fn a_damaged_backup_is_chosen_only_by_its_id() {
-        let status = status(&json!({ "kept_copies": [] }));
-        let mut moments = Moments::of_copies(&status);
-        moments.all = vec![Moment { is_damaged: true, ..backup("bbbbbbbb22", 30_000) }, backup("cccccccc33", 10_000)];
-        assert_eq!(chosen(&moments, &When::Latest), "cccccccc");
-        assert_eq!(chosen(&moments, &When::Id("bbbbbbbb".to_owned())), "bbbbbbbb");
+        let status = status(&json!({ "kept_copies": [], "backup": { "damage": { "incomplete": ["bbbbbbbb"] } } }));
+        let mut moments = RestorePoints::of_copies(&status);
+        add(&mut moments, "bbbbbbbb22", 30_000);
+        add(&mut moments, "cccccccc33", 10_000);
+        assert_eq!(chosen(&moments, &Selector::Latest), "cccccccc");
+        assert_eq!(chosen(&moments, &Selector::Id("bbbbbbbb".to_owned())), "bbbbbbbb");
     }
 
     #[test]
     fn a_copy_is_not_chosen_where_an_unlisted_backup_may_be_closer() {
         for (last, when, expected) in [
-            (json!({ "taken": 30_000 }), When::Latest, "newest"),
+            (json!({ "taken": 30_000 }), Selector::Latest, "newest"),
             (json!({ "taken": 30_000 }), at(35_000), "BACKUP_REPOSITORY"),
             (json!({ "taken": 30_000 }), at(5_000), "BACKUP_REPOSITORY"),
-            (json!(null), When::Latest, "BACKUP_REPOSITORY"),
-            (json!(null), When::Id("earlier".to_owned()), "earlier"),
+            (json!(null), Selector::Latest, "BACKUP_REPOSITORY"),
+            (json!(null), Selector::Id("earlier".to_owned()), "earlier"),
         ] {
             let status = status(&json!({ "backup": { "last": last } }));
-            let moments = Moments { backups_failure: Some("it is locked".to_owned()), ..Moments::of_copies(&status) };
+            let moments =
+                RestorePoints { backups_failure: Some("it is locked".to_owned()), ..RestorePoints::of_copies(&status) };
             assert_eq!(chosen(&moments, &when), expected, "{last} {when:?}");
-            assert!(moments.warnings()[0].ends_with("it is locked"));
+            assert!(warnings(&moments)[0].ends_with("it is locked"));
         }
     }
 
@@ -292,16 +233,16 @@ mod tests {
             (json!({ "began": 90_000, "directory": "/srv/restored" }), "replaced"),
         ] {
             let status = status(&json!({ "last_restore": last }));
-            assert_eq!(chosen(&Moments::of_copies(&status), &When::Undo), expected, "{last}");
+            assert_eq!(chosen(&RestorePoints::of_copies(&status), &Selector::Undo), expected, "{last}");
         }
     }
 
     #[test]
     fn a_list_without_moments_says_who_is_silent_and_how_to_get_some() {
         let status = status(&json!({ "kept_copies": [], "silent_hosts": ["b"] }));
-        let moments = Moments::of_copies(&status);
-        let text = moments.list(Style::default());
+        let moments = RestorePoints::of_copies(&status);
+        let text = list(&moments, Style::default());
         assert!(text.contains("workload set shop --on NODE") && text.contains("backups set LOCATION"), "{text}");
-        assert!(moments.choose(&When::Latest).unwrap_err().message.contains("b does not answer"));
+        assert!(choose(&moments, &Selector::Latest).unwrap_err().message.contains("b does not answer"));
     }
 }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use postroad_api::Failure;
+use postroad_api::{Failure, restore_points::Selector};
 use postroad_cluster::{printable::cleaned, workload::backup::is_snapshot_id};
 use postroad_core::time::WallTime;
 use time::OffsetDateTime;
@@ -13,52 +13,38 @@ use crate::cli::workload::logs::lines::parse_since;
 /// How far the clock from which a time was read may be ahead of this machine's.
 const AHEAD_MAX: Duration = Duration::from_mins(1);
 
-/// Which moment the operator wants.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum When {
-    Latest,
-    /// The latest moment at or before this time.
-    At(WallTime),
-    /// The id of a copy, or the beginning of a backup's.
-    Id(String),
-    /// The files that the last restore has replaced.
-    Undo,
-}
-
-impl When {
-    pub(super) fn parse(text: &str, now: WallTime) -> Result<Self, Failure> {
-        let word = text.trim().to_ascii_lowercase();
-        if word == "latest" || word == "now" {
-            return Ok(Self::Latest);
-        }
-        if is_snapshot_id(&word) || is_id_of_copy(&word) {
-            return Ok(Self::Id(word));
-        }
-        let is_date = word.as_bytes().get(4) == Some(&b'-');
-        let written = if is_date { to_rfc_3339(&word) } else { to_short_age(&word) };
-        let shown = cleaned(text, 64);
-        // The spellings of 0.4.0 come first, so that each keeps its meaning.
-        let Some(time) = parse_since(&written, now).ok().or_else(|| spellings::parse(text, now)) else {
-            return Err(Failure::usage(format!("{shown:?} is no time, and no id of a moment")).hint(
+pub(super) fn parse(text: &str, now: WallTime) -> Result<Selector, Failure> {
+    let word = text.trim().to_ascii_lowercase();
+    if word == "latest" || word == "now" {
+        return Ok(Selector::Latest);
+    }
+    if is_snapshot_id(&word) || is_id_of_copy(&word) {
+        return Ok(Selector::Id(word));
+    }
+    let is_date = word.as_bytes().get(4) == Some(&b'-');
+    let written = if is_date { to_rfc_3339(&word) } else { to_short_age(&word) };
+    let shown = cleaned(text, 64);
+    // The spellings of 0.4.0 come first, so that each keeps its meaning.
+    let Some(time) = parse_since(&written, now).ok().or_else(|| spellings::parse(text, now)) else {
+        return Err(Failure::usage(format!("{shown:?} is no time, and no id of a moment")).hint(
                 "Write it as latest, \"1 hour ago\", 90m, 9:47, \"2026-03-01 10:00\" or 2026-03-01T10:00+01:00. A time is in \
                  UTC unless it has a numeric offset",
             ));
-        };
-        // It would mean the latest moment, which is what somebody who gives a local time does not want.
-        if time > now.after(AHEAD_MAX) {
-            return Err(Failure::usage(format!("{shown:?} is in the future, since it is {} now", date(now)))
-                .hint("A time is in UTC unless it has an offset, as in 2026-03-01T10:00+01:00"));
-        }
-        Ok(Self::At(time))
+    };
+    // It would mean the latest moment, which is what somebody who gives a local time does not want.
+    if time > now.after(AHEAD_MAX) {
+        return Err(Failure::usage(format!("{shown:?} is in the future, since it is {} now", date(now)))
+            .hint("A time is in UTC unless it has an offset, as in 2026-03-01T10:00+01:00"));
     }
+    Ok(Selector::At(time))
+}
 
-    /// Whether the backups have to be listed. That may be slow, so a copy is restored without it.
-    pub(super) fn may_mean_backup(&self) -> bool {
-        match self {
-            Self::Latest | Self::At(_) => true,
-            Self::Id(id) => is_snapshot_id(id),
-            Self::Undo => false,
-        }
+/// Whether the backups have to be listed. That may be slow, so a copy is restored without it.
+pub(super) fn may_mean_backup(selector: &Selector) -> bool {
+    match selector {
+        Selector::Latest | Selector::At(_) | Selector::NewestGood => true,
+        Selector::Id(id) => is_snapshot_id(id),
+        Selector::Undo | Selector::StandbyCopy => false,
     }
 }
 
@@ -138,35 +124,35 @@ mod tests {
             ("1970-01-02 10:00:00.612807+00", DAY + 10 * HOUR + 612),
             ("yesterday", NOW.0 - DAY),
         ] {
-            assert_eq!(When::parse(text, NOW), Ok(When::At(WallTime(expected))), "{text}");
+            assert_eq!(parse(text, NOW), Ok(Selector::At(WallTime(expected))), "{text}");
         }
     }
 
     #[test]
     fn an_id_is_never_taken_for_an_age() {
-        assert_eq!(When::parse("Latest", NOW), Ok(When::Latest));
+        assert_eq!(parse("Latest", NOW), Ok(Selector::Latest));
         for (id, is_backup) in [("1234567d", true), ("c0ffee12", true), ("c3-19b76daa800", false)] {
-            let when = When::parse(id, NOW).unwrap();
-            assert_eq!(when, When::Id(id.to_owned()));
-            assert_eq!(when.may_mean_backup(), is_backup, "{id}");
+            let when = parse(id, NOW).unwrap();
+            assert_eq!(when, Selector::Id(id.to_owned()));
+            assert_eq!(may_mean_backup(&when), is_backup, "{id}");
         }
     }
 
     #[test]
     fn what_could_mean_another_time_is_refused() {
         for wrong in ["", "5", "ago", "1 30 minutes", "in 1 hour", "1.5 hours ago", "1 month ago", "1970-13-01"] {
-            assert!(When::parse(wrong, NOW).unwrap_err().message.contains("is no time"), "{wrong}");
+            assert!(parse(wrong, NOW).unwrap_err().message.contains("is no time"), "{wrong}");
         }
-        assert!(When::parse("1970-01-31 02:00", NOW).unwrap_err().message.contains("in the future"));
-        assert!(When::parse("10:00", NOW).unwrap_err().message.contains("in the future"));
-        assert!(When::parse("1970-üü üüü", NOW).is_err());
+        assert!(parse("1970-01-31 02:00", NOW).unwrap_err().message.contains("in the future"));
+        assert!(parse("10:00", NOW).unwrap_err().message.contains("in the future"));
+        assert!(parse("1970-üü üüü", NOW).is_err());
     }
 
     #[test]
     fn the_time_that_the_list_shows_finds_its_moment() {
         let shown = date(WallTime(DAY + 400));
         assert_eq!(shown, "1970-01-02 00:00:01 UTC");
-        assert_eq!(When::parse(&shown, NOW), Ok(When::At(WallTime(DAY + 1_000))));
+        assert_eq!(parse(&shown, NOW), Ok(Selector::At(WallTime(DAY + 1_000))));
         assert_eq!(date(WallTime(u64::MAX)), "an impossible time");
     }
 }

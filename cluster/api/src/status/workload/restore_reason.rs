@@ -41,6 +41,22 @@ impl WorkloadStatus {
         self.kept_copies.iter().filter(|copy| copy.kind.is_held())
     }
 
+    /// When the last restore ended, if it returned the data to a state at or before this time.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn when_rewound_to(&self, time: WallTime) -> Option<WallTime> {
+        let last = self.last_restore.as_ref().filter(|last| last.was_writing && last.failure.is_none())?;
+        (last.taken <= time && time < last.ended).then_some(last.ended)
+    }
+
+    /// The standby, if it is reachable and the owner is not, so that a restore makes it the owner.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn standby_for_restore(&self) -> Option<&str> {
+        let data = self.data.as_ref().filter(|data| data.is_unreachable(&data.owner) && !data.is_doubted)?;
+        data.standby.as_deref().filter(|standby| !data.is_unreachable(standby))
+    }
+
     /// Refuses a restore that the host of its data could not carry out.
     ///
     /// # Errors
@@ -59,7 +75,7 @@ impl WorkloadStatus {
             let instead = if !self.has_data {
                 "try again in a minute, when another node has taken over".to_owned()
             } else if self.data.as_ref().is_some_and(|data| data.promotable().is_some()) {
-                format!("go on from the standby first, and restore then: postroad workload promote {name}")
+                format!("make the standby the owner: postroad workload promote {name}, or restore without --to")
             } else {
                 "remove the workload with --force, and add it under its name on another node, which keeps its backups"
                     .to_owned()

@@ -109,6 +109,7 @@ pub(in crate::workload::planner) fn continue_promotion(facts: Facts<'_>) -> Answ
         Some(Objection::OwnerAnswers) => wait_or_give_up(owned, change, Reason::OwnerReportedLately { owner }),
         Some(Objection::Silent) if owned.is_silent(to) => owned.give_up(to, "does not answer"),
         Some(Objection::Silent) => wait_or_give_up(owned, change, Reason::NoReport { node: to }),
+        Some(Objection::NoCopy) if facts.record.is_promoting_for_restore() => take_next_step(owned, change),
         Some(Objection::NoCopy) => owned.give_up(to, "has no whole copy"),
         Some(Objection::LaterOwner(later)) => owned.give_up(later, "has owned the data in a later term"),
         None => take_next_step(owned, change),
@@ -134,6 +135,9 @@ fn take_next_step(owned: Owned<'_>, change: OwnerChange) -> Answer {
     // Once the standby reports the new term, it accepts nothing more from the old owner.
     if owned.report(to).is_none_or(|report| report.term != ownership.term) {
         return wait_or_give_up(owned, change, Reason::PromotionUnrecorded { to });
+    }
+    if owned.facts.record.is_promoting_for_restore() {
+        return owned.propose(DataStep::Committed { origin: Origin::Own, age_seconds: 0 });
     }
     let Some(copy) = owned.copy(to) else { return Answer::NotYet(Reason::NoWholeCopy) };
     if change.cause == ChangeCause::AutomaticPromotion {

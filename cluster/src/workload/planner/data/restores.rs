@@ -1,5 +1,6 @@
 //! The restore of a workload's data: it stops the workload once its host has verified the moment, and ends the restore.
 
+use super::owned::Owned;
 use crate::workload::{
     archivist::view::ErrandState,
     change::Change,
@@ -10,6 +11,9 @@ use crate::workload::{
 
 pub(in crate::workload::planner) fn continue_restore(facts: Facts<'_>) -> Answer {
     let Some(restore) = &facts.record.restores.current else { return Answer::Nothing };
+    if facts.record.is_promoting_for_restore() {
+        return Answer::Nothing;
+    }
     let node = restore.node;
     let propose = |step| Answer::Change(Change::Restore { id: restore.id, step });
     match reported_state(facts, restore) {
@@ -17,7 +21,7 @@ pub(in crate::workload::planner) fn continue_restore(facts: Facts<'_>) -> Answer
         // Only the host knows whether its files are whole, so a stopped workload waits for it.
         _ if restore.is_writing => Answer::NotYet(Reason::RestoreWriting { node }),
         Some(ErrandState::Verified) if !restore.replaces_files() => Answer::NotYet(Reason::RestorePreparing { node }),
-        Some(ErrandState::Verified) if facts.is_updating() => Answer::NotYet(Reason::RestoreAwaitsUpdate),
+        Some(ErrandState::Verified) if awaits_update(facts) => Answer::NotYet(Reason::RestoreAwaitsUpdate),
         Some(ErrandState::Verified) => propose(RestoreStep::Writing),
         None if facts.silence(node) >= ERRAND_UNREPORTED_MAX => {
             propose(RestoreStep::Ended(Err("its host does not answer".to_owned())))
@@ -27,6 +31,13 @@ pub(in crate::workload::planner) fn continue_restore(facts: Facts<'_>) -> Answer
         }
         _ => Answer::NotYet(Reason::RestorePreparing { node }),
     }
+}
+
+/// An update cannot end while the data is lost, so a restore does not wait for it then.
+fn awaits_update(facts: Facts<'_>) -> bool {
+    let is_data_lost =
+        facts.record.restores.is_awaited || Owned::new(facts).is_some_and(|owned| owned.loss().is_some());
+    facts.is_updating() && (!is_data_lost || facts.record.history.command.run.is_some())
 }
 
 fn reported_state<'a>(facts: Facts<'a>, restore: &Restore) -> Option<&'a ErrandState> {

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use super::{
     super::{
         backup::backups_off,
+        deploy,
         refusals::{check_at_rest, drained as drained_refusal, name_of, not_listed, unknown},
         restore,
     },
@@ -18,7 +19,7 @@ use crate::{
     workload::{
         data::{ChangeCause, DataOrder, Ownership},
         record::{WorkloadRecord, WorkloadRecords},
-        restore::{RestoreAction, RestoreSource},
+        restore::{RestoreAction, RestoreOrder, RestoreSource},
     },
 };
 
@@ -29,23 +30,68 @@ pub(crate) fn restore(
     action: RestoreAction,
     cluster: &dyn ClusterInfo,
 ) -> Result<Applied, Refusal> {
-    let has_backups = records.backups.settings.is_some();
+    if let RestoreAction::Begin(order) | RestoreAction::BeginOnStandby(_, order) = &action
+        && matches!(order.source, RestoreSource::Backup { .. })
+        && records.backups.settings.is_none()
+        && records.workloads.contains_key(name)
+    {
+        return Err(backups_off());
+    }
     let known = records.workloads.get_mut(name).ok_or_else(|| unknown(name))?;
     match action {
-        RestoreAction::Begin(order) => {
-            if matches!(order.source, RestoreSource::Backup { .. }) && !has_backups {
-                return Err(backups_off());
+        RestoreAction::Begin(order) => restore::begin(known, entry, name, order, cluster),
+        RestoreAction::BeginOnStandby(node, order) => restore_on_standby(records, entry, name, node, order, cluster),
+        RestoreAction::UseRevision(number) => {
+            let applied = deploy::roll_back_to(records, entry, name, number, cluster)?;
+            if let Some(known) = records.workloads.get_mut(name).filter(|_| applied != Applied::Unchanged) {
+                deploy::start_with_current(known, entry);
             }
-            restore::begin(known, entry, name, order, cluster)
+            Ok(applied)
         }
         RestoreAction::Cancel if known.restores.current.is_none() => Ok(Applied::Unchanged),
         RestoreAction::Cancel => {
+            if known.is_promoting_for_restore() {
+                end_change(known, entry, Some("it was cancelled".to_owned()));
+            }
             restore::end(known, entry, Err("it was cancelled".to_owned()));
             Ok(Applied::audited(format!("the restore of workload {name} is cancelled")))
         }
         RestoreAction::Release(copies) => restore::release(known, name, copies),
         RestoreAction::ChooseHost(node) => choose_host(known, entry, name, node, cluster),
     }
+}
+
+/// Starts a promotion and a restore in one entry. They share its index as their id, which is how they are paired.
+fn restore_on_standby(
+    records: &mut WorkloadRecords,
+    entry: Entry,
+    name: &Name,
+    node: NodeId,
+    order: RestoreOrder,
+    cluster: &dyn ClusterInfo,
+) -> Result<Applied, Refusal> {
+    let known = records.workloads.get(name).ok_or_else(|| unknown(name))?;
+    // A retry after a lost response gets the same response.
+    if known.restores.current.as_ref().is_some_and(|restore| restore.node == node && restore.order == order) {
+        return Ok(Applied::Unchanged);
+    }
+    if let Some(ownership) = known.ownership.as_deref() {
+        if let Some(change) = &ownership.change {
+            return Err(in_progress(name, change, cluster));
+        }
+        let is_elsewhere = matches!(order.source, RestoreSource::Copy { node: host } if host != node);
+        if ownership.accepts_files_of(node) || is_elsewhere || order.directory.is_some() {
+            let found = format!("{} cannot take over {name} with that restore point", name_of(node, cluster));
+            let hint = format!("List the restore points: postroad workload restore {name}");
+            return Err(Refusal::new(code::DATA_NO_COPY, found, hint));
+        }
+    }
+    restore::check_order(name, known, &order, cluster)?;
+    apply(records, entry, name, DataOrder::Promote(node), cluster)?;
+    let known = records.workloads.get_mut(name).ok_or_else(|| unknown(name))?;
+    restore::end(known, entry, Err("the data is passing to another node".to_owned()));
+    let audit = restore::start(known, entry, name, node, order, cluster);
+    Ok(Applied::audited(format!("{} is to be promoted, and {audit}", name_of(node, cluster))))
 }
 
 pub(crate) fn apply(

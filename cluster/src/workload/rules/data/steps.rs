@@ -29,6 +29,7 @@ pub(crate) fn advance(
 ) -> Option<String> {
     let has_command = known.history.command.run.is_some();
     let is_at_rest = known.adoption_under_way().is_none();
+    let is_for_restore = known.is_promoting_for_restore();
     let may_get_copies = match &step {
         DataStep::Begun { to, .. } | DataStep::Receivers { next: Some(to), .. } => known.may_get_copies(*to),
         _ => true,
@@ -90,6 +91,12 @@ pub(crate) fn advance(
             commit(known, entry, Origin::Own, cluster);
             let loss = if is_other { format!("; it loses what only {owner} has") } else { String::new() };
             return Some(format!("goes on with the files that {} has now{loss}", name_of(to, cluster)));
+        }
+        (DataStep::Committed { origin: Origin::Own, .. }, Some(ChangeStep::Fencing)) if is_for_restore => {
+            commit(known, entry, Origin::Own, cluster);
+            // The new owner then counts as having lost the data, so it starts nothing and keeps all its copies.
+            known.ownership.as_mut()?.is_recorded = true;
+            return Some(format!("has {} promoted, for a restore", name_of(change?.to, cluster)));
         }
         (DataStep::GivenUp { node, reason }, Some(_)) => {
             let reason = format!("{} {reason}", name_of(node, cluster));

@@ -6,7 +6,7 @@ use serde_json::json;
 use super::*;
 use crate::cli::setup::{facts::Facts, plan::tests as setup};
 
-pub(in super::super) fn recovery(named: &[&str], vacant: &[&str]) -> RecoveryPlan {
+fn recovery(named: &[&str], vacant: &[&str]) -> RecoveryPlan {
     let names = |texts: &[&str]| texts.iter().map(|text| text.parse().unwrap()).collect::<Vec<Name>>();
     RecoveryPlan {
         named: names(named),

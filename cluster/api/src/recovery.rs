@@ -1,0 +1,223 @@
+//! Decides how `postroad recover` brings a workload back after the loss of hosts.
+//!
+//! Nothing here does any I/O. The command and the simulation both poll the workload's status, pass it to
+//! [`WorkloadRecovery::advance`], and carry out the [`Action`] that it returns.
+//!
+//! - `steps`: what a workload needs next
+//! - `plan`: the same decisions as sentences, for the operator to confirm
+
+mod plan;
+mod steps;
+
+use std::time::Duration;
+
+use postroad_cluster::limits::REPORT_STALE;
+use postroad_core::{level::Level, time::WallTime};
+
+pub use self::plan::describe;
+use self::steps::{Situation, Step};
+use crate::{
+    restore_points::RestorePoints,
+    status::workload::{WorkloadStatus, restore::Moment},
+    types::backups::ListedBackup,
+};
+
+/// How long a workload may take after the last order. The longest lease, a pull and the recovery of a database fit in
+/// this time. A restore in progress has no limit, because its duration depends on the size of the data.
+const START_TIMEOUT: Duration = Duration::from_mins(4);
+
+/// How long a rejected request is retried. A new host needs a few seconds to get its snapshot and the backups' keys.
+const RETRY_TIMEOUT: Duration = Duration::from_mins(1);
+
+/// The nodes that the operator has declared off.
+#[derive(Clone, Debug, Default)]
+pub struct LostHosts {
+    pub nodes: Vec<String>,
+    /// The lost nodes that get no new host.
+    pub unreplaced: Vec<String>,
+    /// The cluster's format level.
+    pub level: Level,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Phase {
+    /// Only standbys take over. A new host that joined first would count as a former owner with files of its own.
+    BeforeNewHosts,
+    AfterNewHosts,
+}
+
+/// A change that the recovery requests from the cluster.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Order {
+    /// Switch to the revision that wrote the restore point, before anything starts on that data.
+    UseRevision(u32),
+    Promote {
+        standby: String,
+    },
+    /// Make this node the host of the data, in place of an owner that gets no new host.
+    ChooseHost(String),
+    Restore {
+        point: Moment,
+        host: String,
+        /// Whether the host is the standby, and becomes the owner first.
+        takes_over: bool,
+    },
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Action {
+    Wait,
+    /// Ask this host for the workload's backups, and call [`WorkloadRecovery::listed`].
+    ListBackups(String),
+    /// Send the order, and call [`WorkloadRecovery::accepted`] or [`WorkloadRecovery::rejected`].
+    Send(Order),
+    /// The workload needs nothing more in this phase.
+    Done,
+    /// The workload stays down, for this reason.
+    Failed(String),
+}
+
+/// The time of a poll.
+#[derive(Clone, Copy, Debug)]
+pub struct Now {
+    pub wall: WallTime,
+    /// The time since the current phase started.
+    pub elapsed: Duration,
+}
+
+/// The progress of one workload's recovery.
+#[derive(Clone, Debug, Default)]
+pub struct WorkloadRecovery {
+    /// The repository's backups, or why they could not be listed.
+    backups: Option<Result<Vec<ListedBackup>, String>>,
+    /// The orders that the cluster has accepted, each with its log entry.
+    accepted: Vec<(Order, u64)>,
+    /// The restore point that is being promoted or restored.
+    chosen: Option<Moment>,
+    /// The restore point to which the last order belongs.
+    proposed: Option<Moment>,
+    last_progress: Duration,
+    first_rejection: Option<Duration>,
+    failure: Option<String>,
+}
+
+impl LostHosts {
+    fn includes(&self, node: &str) -> bool {
+        self.nodes.iter().any(|lost| lost == node)
+    }
+
+    fn is_unreplaced(&self, node: &str) -> bool {
+        self.unreplaced.iter().any(|lost| lost == node)
+    }
+
+    /// Whether every node that may run the workload is lost, and none gets a new host.
+    fn leaves_no_node(&self, status: &WorkloadStatus) -> bool {
+        !status.candidates.is_empty() && status.candidates.iter().all(|candidate| self.is_unreplaced(&candidate.node))
+    }
+
+    /// Whether the cluster can switch revisions without starting the current one, and restore on a standby.
+    #[must_use]
+    pub fn supports_takeover(&self) -> bool {
+        self.level >= Level(5)
+    }
+}
+
+impl WorkloadRecovery {
+    /// Restarts the timeouts, and forgets a failure to list the backups, which a new host may be able to reach.
+    pub fn start_phase(&mut self) {
+        self.last_progress = Duration::ZERO;
+        self.first_rejection = None;
+        self.backups.take_if(|listed| listed.is_err());
+    }
+
+    pub fn advance(&mut self, status: &WorkloadStatus, lost: &LostHosts, phase: Phase, now: Now) -> Action {
+        if let Some(failure) = self.failure.clone().or_else(|| self.failed_order(status, lost)) {
+            return Action::Failed(failure);
+        }
+        let situation = Situation {
+            status,
+            lost,
+            backups: self.backups.as_ref(),
+            chosen: self.chosen.as_ref(),
+            have_all_reported: now.elapsed > REPORT_STALE,
+            now: now.wall,
+        };
+        let step = situation.next_step();
+        if phase == Phase::BeforeNewHosts && !step.precedes_new_hosts() {
+            return Action::Done;
+        }
+        match step {
+            Step::Done => return Action::Done,
+            Step::Blocked(reason) => return Action::Failed(reason),
+            Step::ListBackups(host) => return Action::ListBackups(host),
+            Step::Send(order, point) if !self.was_accepted(&order) => {
+                self.proposed = point;
+                return Action::Send(order);
+            }
+            Step::WaitForRestore => self.last_progress = now.elapsed,
+            Step::Send(..) | Step::Wait | Step::WaitForOwner => {}
+        }
+        if now.elapsed.saturating_sub(self.last_progress) > START_TIMEOUT {
+            return Action::Failed(status.reason.clone().unwrap_or_else(|| format!("it is {}", status.state.as_str())));
+        }
+        Action::Wait
+    }
+
+    /// Records the result of [`Action::ListBackups`].
+    pub fn listed(&mut self, backups: Result<Vec<ListedBackup>, String>, now: Now) {
+        if backups.is_ok() || self.has_retried_enough(now) {
+            self.backups = Some(backups);
+            self.first_rejection = None;
+        }
+    }
+
+    pub fn accepted(&mut self, order: Order, entry: u64, now: Now) {
+        if matches!(order, Order::Promote { .. } | Order::Restore { .. }) {
+            self.chosen = Some(self.proposed.take().unwrap_or_default());
+        }
+        self.accepted.push((order, entry));
+        self.last_progress = now.elapsed;
+        self.first_rejection = None;
+    }
+
+    pub fn rejected(&mut self, reason: String, now: Now) {
+        if self.has_retried_enough(now) {
+            self.failure = Some(reason);
+        }
+    }
+
+    /// The restore point that was promoted or restored.
+    #[must_use]
+    pub const fn restore_point(&self) -> Option<&Moment> {
+        self.chosen.as_ref()
+    }
+
+    fn has_retried_enough(&mut self, now: Now) -> bool {
+        now.elapsed.saturating_sub(*self.first_rejection.get_or_insert(now.elapsed)) > RETRY_TIMEOUT
+    }
+
+    fn was_accepted(&self, order: &Order) -> bool {
+        self.accepted.iter().any(|(accepted, _)| accepted == order)
+    }
+
+    /// Why the promotion or the restore that this recovery started has failed.
+    fn failed_order(&self, status: &WorkloadStatus, lost: &LostHosts) -> Option<String> {
+        let is_data_order = |order: &Order| matches!(order, Order::Promote { .. } | Order::Restore { .. });
+        let (_, entry) = self.accepted.iter().find(|(order, _)| is_data_order(order))?;
+        if let Some(restore) = status.last_restore.as_deref().filter(|restore| restore.id >= *entry)
+            && let Some(failure) = &restore.failure
+        {
+            // Below format level 5, the images of another revision are loaded by a restore that then reports a failure.
+            let has_switched = self.accepted.iter().any(|(order, _)| matches!(order, Order::UseRevision(_)));
+            let will_switch = RestorePoints::of_copies(status).rollback_target(self.chosen.as_ref()?).is_some();
+            let is_expected = restore.has_only_images && !lost.supports_takeover() && (has_switched || will_switch);
+            let name = &status.name;
+            let reason = format!(
+                "its restore failed: {failure}. To choose another restore point: postroad workload restore {name}"
+            );
+            return (!is_expected).then_some(reason);
+        }
+        let outcome = status.data.as_ref()?.outcome.as_ref().filter(|outcome| outcome.id >= *entry)?;
+        Some(format!("the promotion of {} failed: {}", outcome.to, outcome.failure.as_ref()?))
+    }
+}

@@ -1,0 +1,149 @@
+//! Describes which data and which revision a recovery will use, before the operator confirms it.
+
+use postroad_core::time::WallTime;
+
+use super::{LostHosts, steps::Situation};
+use crate::{
+    format::bytes,
+    restore_points::{Objection, RestorePoints, Selector},
+    status::workload::{WorkloadStatus, restore::Moment},
+};
+
+/// The most alternatives that the plan lists. `workload restore` lists all of them.
+const ALTERNATIVES_MAX: usize = 5;
+
+/// The plan's sentences about a workload. There are none if the lost hosts had neither its data nor its only images.
+#[must_use]
+pub fn describe(status: &WorkloadStatus, lost: &LostHosts, now: WallTime) -> Vec<String> {
+    let name = &status.name;
+    let situation = Situation { status, lost, backups: None, chosen: None, have_all_reported: true, now };
+    if !status.has_data {
+        return describe_images(situation).into_iter().collect();
+    }
+    let owner = status.data.as_ref().map(|data| &data.owner);
+    let Some(host) = owner.or_else(|| Some(&status.candidates.first()?.node)).filter(|host| lost.includes(host)) else {
+        return Vec::new();
+    };
+    if lost.leaves_no_node(status) {
+        return vec![format!("{name} stays down, because its data may be only on {host}, which gets no new host.")];
+    }
+
+    let points = situation.points();
+    let data = status.data.as_ref();
+    let standby = data.and_then(|data| data.standby.as_deref()).filter(|standby| !lost.includes(standby));
+    // Without a leader, no report has arrived from the standby.
+    let unreported = standby.filter(|standby| status.silent_hosts.iter().any(|silent| silent == standby));
+    let Ok(point) = points.choose(&Selector::NewestGood) else {
+        return vec![match unreported {
+            Some(standby) => {
+                format!("{name} will continue from its copy on {standby}, and lose everything written since.")
+            }
+            None if status.backup.is_some() => {
+                format!("{name} has no recorded backup. It stays down unless its repository has one.")
+            }
+            None => format!("{name} stays down, because it has no copy and no backup."),
+        }];
+    };
+
+    let revision = describe_revision(&points, point, lost);
+    let mut sentences = vec![match unreported {
+        Some(standby) => format!(
+            "{name} will continue from the newest good copy on {standby}, with the revision that wrote it, and lose \
+             everything written since. If that copy is missing or older, it will run {revision} with the {}.",
+            describe_point(point)
+        ),
+        None => {
+            format!("{name} will run {revision} with the {}. Everything written since is lost.", describe_point(point))
+        }
+    }];
+    if let Some(objection) = points.objection(point) {
+        sentences.push(format!("{name} has no better restore point, although this one {}.", objection.as_str()));
+    }
+    if let Some(standby) = situation.full_standby()
+        && let Some(last) = status.backup.as_ref().and_then(|backups| backups.last.as_ref())
+        && last.taken > point.taken
+    {
+        sentences.push(format!(
+            "{name} has a newer backup, taken {} ago, but {standby} has no disk space to restore it. To use that \
+             backup, replace the host: --off {host}=TARGET",
+            last.age()
+        ));
+    }
+    sentences.extend(describe_alternatives(&points, point));
+    sentences
+}
+
+/// Describes a workload without data, which needs its backup only if no surviving host has its images.
+fn describe_images(situation: Situation<'_>) -> Option<String> {
+    let Situation { status, lost, .. } = situation;
+    let is_affected = status.candidates.iter().any(|host| lost.includes(&host.node));
+    if !status.is_wanted() || status.replicas.iter().any(|replica| !lost.includes(&replica.node)) {
+        return None;
+    }
+    let points = situation.points();
+    let point = points.choose(&Selector::NewestGood).ok().filter(|_| is_affected || status.candidates.is_empty())?;
+    Some(format!(
+        "If no surviving host has its images, {} will run {} with the images in the {}.",
+        status.name,
+        describe_revision(&points, point, lost),
+        describe_point(point)
+    ))
+}
+
+fn describe_point(point: &Moment) -> String {
+    let size = point.bytes.map(|size| format!(", {}", bytes(size))).unwrap_or_default();
+    format!("{} ({}, taken {} ago{size})", point.summary(), point.id, point.age())
+}
+
+fn describe_revision(points: &RestorePoints<'_>, point: &Moment, lost: &LostHosts) -> String {
+    let current = points.status.revision.unwrap_or(1);
+    match points.rollback_target(point) {
+        Some(target) if lost.supports_takeover() => {
+            format!("revision {target}, which wrote that data, instead of revision {current},")
+        }
+        Some(target) => format!("revision {current}, or revision {target} if the newer images are lost,"),
+        None => format!("revision {current}"),
+    }
+}
+
+fn describe_alternatives(points: &RestorePoints<'_>, chosen: &Moment) -> Vec<String> {
+    let name = &points.status.name;
+    let others = points.all.iter().filter(|point| *point != chosen);
+    let mut sentences = Vec::new();
+    for point in others.clone().take(ALTERNATIVES_MAX) {
+        let why = points.objection(point).map(|objection| format!(", which {}", objection.as_str()));
+        sentences.push(format!("{name} also has the {}{}.", describe_point(point), why.unwrap_or_default()));
+    }
+    if others.clone().any(|point| points.objection(point) == Some(Objection::AfterDeletion)) {
+        sentences.push(format!(
+            "If the deletion in {name} was intended, cancel now and close its alert, so that the newest data is used: \
+             postroad workload data {name} --release"
+        ));
+    }
+    sentences
+}
+
+#[cfg(test)]
+mod tests {
+    use postroad_core::level::Level;
+    use serde_json::json;
+
+    use super::*;
+    use crate::restore_points::tests::{copy, status};
+
+    #[test]
+    fn the_plan_names_the_revision_the_data_and_the_alternatives() {
+        let lost = LostHosts { nodes: vec!["a".to_owned()], unreplaced: Vec::new(), level: Level(5) };
+        let status = status(&json!({
+            "data": { "owner": "a", "standby": "b", "copy": {}, "unreachable": ["a"] },
+            "kept_copies": [copy("newest-copy", 5_000)],
+            "backup": { "last": { "snapshot": "0123abcd", "taken": 10_000, "bytes": 9 } },
+        }));
+        let expected = [
+            "shop will run revision 1, which wrote that data, instead of revision 3, with the backup (0123abcd, taken \
+             30 s ago, 9 B). Everything written since is lost.",
+            "shop also has the newest copy on b (newest-copy, taken 1 s ago).",
+        ];
+        assert_eq!(describe(&status, &lost, WallTime(40_000)), expected);
+    }
+}

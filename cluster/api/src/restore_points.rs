@@ -1,0 +1,359 @@
+//! A workload's restore points: one list of its copies and backups, and the function that chooses from it.
+//!
+//! `workload restore`, `workload promote` and `recover` all use this list.
+
+use std::cmp::Reverse;
+
+use postroad_cluster::{
+    limits::CLOCK_OFF_MIN,
+    mutation::{RecoveryFault, has_recovery_fault},
+    workload::backup::{is_same_snapshot, is_snapshot_id},
+};
+use postroad_core::{collect::StableSort as _, time::WallTime};
+
+use crate::{
+    status::workload::{
+        WorkloadStatus,
+        restore::{Moment, MomentKind},
+    },
+    types::backups::ListedBackup,
+};
+
+#[derive(Clone, Debug)]
+pub struct RestorePoints<'a> {
+    pub status: &'a WorkloadStatus,
+    /// The newest first. A copy comes before a backup of the same time, because it needs no download.
+    pub all: Vec<Moment>,
+    /// Why the repository's backups could not be listed.
+    pub backups_failure: Option<String>,
+}
+
+/// Which restore point is wanted.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Selector {
+    Latest,
+    /// The latest restore point at or before this time.
+    At(WallTime),
+    /// The id of a copy, or a prefix of a backup's id.
+    Id(String),
+    /// The files that the last restore replaced.
+    Undo,
+    /// The newest restore point without an open deletion or damage alert, or else the least doubtful one.
+    NewestGood,
+    /// The copy on which a promoted standby would start.
+    StandbyCopy,
+}
+
+/// Why a restore point is avoided, from the least to the most serious reason.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Objection {
+    /// A check found damage in the repository, and could not tell which backups it affects.
+    MaybeDamaged,
+    /// It was taken after a deletion whose alert is still open.
+    AfterDeletion,
+    /// It has the files that the operator chose to replace with a restore.
+    Replaced,
+    Foreign,
+    Damaged,
+}
+
+/// Why no restore point matches a [`Selector`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum NoMatch<'a> {
+    /// No restore point is eligible.
+    Empty,
+    UnknownId,
+    NothingToUndo,
+    TooEarly {
+        oldest: &'a Moment,
+    },
+    /// The backups could not be listed, and one of them may be closer to the wanted time than this copy.
+    BackupMayBeCloser {
+        copy: &'a Moment,
+    },
+}
+
+impl Objection {
+    /// Whether the restore point is chosen only by its id.
+    const fn excludes(self) -> bool {
+        matches!(self, Self::Replaced | Self::Foreign | Self::Damaged)
+    }
+
+    /// Completes a sentence about the restore point.
+    #[must_use]
+    pub const fn as_str(self) -> &'static str {
+        match self {
+            Self::MaybeDamaged => "may be damaged",
+            Self::AfterDeletion => "was taken after a deletion",
+            Self::Replaced => "was replaced by a restore",
+            Self::Foreign => "was written by another cluster",
+            Self::Damaged => "cannot be restored",
+        }
+    }
+}
+
+impl<'a> RestorePoints<'a> {
+    /// The copies that the workload's hosts report.
+    #[must_use]
+    pub fn of_copies(status: &'a WorkloadStatus) -> Self {
+        let mut points = Self { status, all: Vec::new(), backups_failure: None };
+        let cluster = status.restore_history.as_ref().map(|history| history.cluster.clone());
+        for copy in &status.kept_copies {
+            points.insert(Moment { cluster: cluster.clone(), ..copy.clone() });
+        }
+        points
+    }
+
+    /// Adds the backups that a host has listed from the repository.
+    pub fn add_listed_backups(&mut self, listed: &[ListedBackup], now: WallTime) {
+        for backup in listed {
+            self.add_backup(backup.clone(), now);
+        }
+    }
+
+    /// Adds the backups that the log knows to exist, for when no host can list the repository: the last one, the held
+    /// one, and the newest one that is not damaged.
+    pub fn add_recorded_backups(&mut self, now: WallTime) {
+        let status = self.status;
+        let Some(backups) = &status.backup else { return };
+        let history = status.restore_history.as_deref();
+        let recorded = history.map_or(&[][..], |history| &history.backups);
+        let last = backups.last.as_ref().map(|last| (&last.snapshot, last.taken, Some(last.bytes)));
+        let held = backups.held.as_ref().map(|held| (&held.snapshot, held.taken, None));
+        let intact = recorded.iter().rfind(|backup| !backups.is_damaged(&backup.id));
+        let intact = intact.map(|backup| (&backup.id, backup.taken, Some(backup.bytes)));
+        for (snapshot, taken, bytes) in [last, held, intact].into_iter().flatten() {
+            if self.all.iter().all(|point| !is_same_snapshot(&point.id, snapshot)) {
+                let cluster = history.map(|history| history.cluster.clone());
+                let snapshot = snapshot.clone();
+                self.add_backup(ListedBackup { snapshot, taken, bytes, cluster, ..ListedBackup::default() }, now);
+            }
+        }
+    }
+
+    fn add_backup(&mut self, backup: ListedBackup, now: WallTime) {
+        let ListedBackup { snapshot, taken, bytes, files, is_foreign, cluster } = backup;
+        // The cluster would reject any other id, and every listed restore point must be restorable.
+        if !is_snapshot_id(&snapshot) {
+            return;
+        }
+        let is_damaged = self.status.backup.as_ref().is_some_and(|backups| backups.is_damaged(&snapshot));
+        self.insert(Moment {
+            id: Moment::id_of_backup(&snapshot),
+            taken,
+            age_seconds: now.since(taken).as_secs(),
+            kind: MomentKind::Backup,
+            snapshot: Some(snapshot),
+            bytes,
+            files,
+            is_damaged: is_damaged && !has_recovery_fault(RecoveryFault::DamageIgnored),
+            is_foreign,
+            cluster,
+            ..Moment::default()
+        });
+    }
+
+    fn insert(&mut self, mut point: Moment) {
+        if let Some(history) = &self.status.restore_history {
+            point.revision = history.revision_of(&point);
+            point.images = point.revision.and_then(|revision| history.images_of(revision)).unwrap_or_default().to_vec();
+        }
+        self.all.push(point);
+        self.all.stable_sort_by_key(|point| (Reverse(point.taken), point.kind == MomentKind::Backup));
+    }
+
+    pub fn choose(&self, selector: &Selector) -> Result<&Moment, NoMatch<'_>> {
+        match selector {
+            Selector::Latest => self.latest_until(WallTime(u64::MAX)),
+            Selector::At(time) => self.latest_until(*time),
+            Selector::Id(id) => {
+                let has_prefix = |point: &Moment| point.snapshot.as_ref().is_some_and(|full| full.starts_with(id));
+                self.all.iter().find(|point| point.id == *id || has_prefix(point)).ok_or(NoMatch::UnknownId)
+            }
+            Selector::Undo => self.last_replaced().ok_or(NoMatch::NothingToUndo),
+            Selector::NewestGood if has_recovery_fault(RecoveryFault::CopyPreferred) => {
+                self.choose(&Selector::StandbyCopy).or_else(|_| self.choose(&Selector::Latest))
+            }
+            Selector::NewestGood => self.eligible().min_by_key(|point| self.objection(point)).ok_or(NoMatch::Empty),
+            Selector::StandbyCopy => {
+                let standby = self.status.data.as_ref().and_then(|data| data.promotable()).ok_or(NoMatch::Empty)?;
+                self.eligible().find(|point| point.node.as_deref() == Some(standby)).ok_or(NoMatch::Empty)
+            }
+        }
+    }
+
+    /// The most serious reason to avoid a restore point.
+    #[must_use]
+    pub fn objection(&self, point: &Moment) -> Option<Objection> {
+        let damage = self.status.backup.as_ref().and_then(|backups| backups.damage.as_ref());
+        if point.is_damaged {
+            Some(Objection::Damaged)
+        } else if point.is_foreign {
+            Some(Objection::Foreign)
+        } else if point.kind == MomentKind::BeforeRestore {
+            Some(Objection::Replaced)
+        } else if self.is_after_deletion(point) {
+            Some(Objection::AfterDeletion)
+        } else if point.kind == MomentKind::Backup && damage.is_some_and(|damage| !damage.is_located) {
+            Some(Objection::MaybeDamaged)
+        } else {
+            None
+        }
+    }
+
+    /// The revision that wrote a restore point, if its images differ from the current ones and a rollback to it is
+    /// possible. A revision that differs only in its settings is not returned to, so that new secrets stay in use.
+    #[must_use]
+    pub fn rollback_target(&self, point: &Moment) -> Option<u32> {
+        let history = self.status.restore_history.as_ref()?;
+        let revision = point.revision?;
+        (history.images_of(revision)? != history.images_of(self.status.revision?)?).then_some(revision)
+    }
+
+    /// Why a host cannot start the workload, if it has failed to get the images.
+    #[must_use]
+    pub fn missing_images(&self, host: &str) -> Option<&'a str> {
+        let host = self.status.candidates.iter().find(|candidate| candidate.node == host)?;
+        host.obstacle.as_deref().filter(|_| host.is_stuck && host.engine_problem.is_none())
+    }
+
+    /// The [`Self::rollback_target`] for the data of the last restore.
+    #[must_use]
+    pub fn rollback_target_of_last_restore(&self) -> Option<u32> {
+        let last = self.status.last_restore.as_ref()?;
+        let kind = if is_snapshot_id(&last.moment) { MomentKind::Backup } else { MomentKind::EarlierCopy };
+        let point = Moment { id: last.moment.clone(), taken: last.taken, kind, ..Moment::default() };
+        let revision = self.status.restore_history.as_ref()?.revision_of(&point);
+        self.rollback_target(&Moment { revision, ..point })
+    }
+
+    /// Whether a restore point is missing what a deletion with an open alert removed.
+    fn is_after_deletion(&self, point: &Moment) -> bool {
+        let status = self.status;
+        let time = point.taken;
+        let held_copies = status.kept_copies.iter().filter(|copy| copy.kind == MomentKind::BeforeDeletion);
+        let mut deletions: Vec<WallTime> = held_copies.map(|copy| copy.taken).collect();
+        // A held copy dates a deletion more exactly than the backup of the night before does.
+        if let Some(held) = status.backup.as_ref().and_then(|backups| backups.held.as_ref())
+            && !deletions.iter().any(|deletion| (held.taken..=held.since).contains(deletion))
+        {
+            // A standby that stopped getting copies before that deletion's backup has checked each of them itself.
+            let mut backups = status.restore_history.iter().flat_map(|history| &history.backups);
+            let found = backups.find(|backup| backup.taken > held.taken).map_or(held.since, |backup| backup.taken);
+            if point.kind == MomentKind::Backup || status.kept_copies.iter().any(|copy| copy.taken >= found) {
+                deletions.push(held.taken);
+            }
+        }
+        let is_missing = |deletion: WallTime| {
+            time > deletion && status.when_rewound_to(deletion).is_none_or(|restored| time < restored)
+        };
+        deletions.into_iter().any(is_missing)
+    }
+
+    fn eligible(&self) -> impl Iterator<Item = &Moment> {
+        self.all.iter().filter(|point| !self.objection(point).is_some_and(Objection::excludes))
+    }
+
+    fn latest_until(&self, time: WallTime) -> Result<&Moment, NoMatch<'_>> {
+        let Some(chosen) = self.eligible().find(|point| point.taken <= time) else {
+            return Err(self.eligible().last().map_or(NoMatch::Empty, |oldest| NoMatch::TooEarly { oldest }));
+        };
+        let last = self.status.backup.as_ref().and_then(|backups| backups.last.as_ref());
+        if self.backups_failure.is_some() && last.is_none_or(|last| last.taken > chosen.taken) {
+            return Err(NoMatch::BackupMayBeCloser { copy: chosen });
+        }
+        Ok(chosen)
+    }
+
+    /// If the last restore replaced no files, an older held copy must not stand in for them.
+    fn last_replaced(&self) -> Option<&Moment> {
+        let newest = self.all.iter().find(|copy| copy.kind == MomentKind::BeforeRestore)?;
+        // The copy is dated by its host's clock, and the restore by the leader's.
+        if let Some(last) = &self.status.last_restore
+            && last.was_writing
+            && last.failure.is_none()
+            && newest.taken < last.began.before(CLOCK_OFF_MIN)
+        {
+            return None;
+        }
+        Some(newest)
+    }
+}
+
+#[cfg(test)]
+pub(crate) mod tests {
+    use serde_json::{Value, json};
+
+    use super::*;
+
+    const NOW: WallTime = WallTime(100_000);
+
+    /// A workload that is down, with its data on `a`. Revisions 1 and 3 have different images, and 2 has those of 3.
+    pub(crate) fn status(changes: &Value) -> WorkloadStatus {
+        let mut status = json!({
+            "name": "shop", "state": "down", "copies": [], "wanted": 1, "failover": "calm", "candidates": [],
+            "voters": [], "has_data": true, "revision": 3, "backup": {},
+            "restore_history": {
+                "cluster": "own",
+                "timeline": [[0, 1], [25_000, 2], [35_000, 3]],
+                "images": [[1, ["web@1"]], [2, ["web@3"]], [3, ["web@3"]]],
+            },
+        });
+        status.as_object_mut().unwrap().extend(changes.as_object().unwrap().clone());
+        serde_json::from_value(status).unwrap()
+    }
+
+    pub(crate) fn copy(kind: &str, taken: u64) -> Value {
+        json!({ "id": kind, "taken": taken, "kind": kind, "node": "b" })
+    }
+
+    pub(crate) fn backups(times: &[u64]) -> Vec<ListedBackup> {
+        let backup = |taken: &u64| ListedBackup {
+            snapshot: format!("{taken:08}"),
+            taken: WallTime(*taken),
+            ..ListedBackup::default()
+        };
+        times.iter().map(backup).collect()
+    }
+
+    #[test]
+    fn the_newest_restore_point_without_an_open_alert_is_proposed() {
+        let newest = json!([copy("newest-copy", 40_000)]);
+        let deleted = json!([copy("newest-copy", 40_000), copy("before-deletion", 20_000)]);
+        let held = json!({ "snapshot": "00010000", "taken": 10_000, "since": 31_000 });
+        let damage = |incomplete: &str, is_located: bool| json!({ "damage": { "incomplete": [incomplete], "is_located": is_located } });
+        let rewound = json!({ "taken": 10_000, "began": 32_000, "ended": 33_000, "was_writing": true });
+        for (changes, expected) in [
+            (json!({ "kept_copies": newest }), "newest-copy"),
+            (json!({ "kept_copies": [copy("newest-copy", 20_000)] }), "00030000"),
+            (json!({ "kept_copies": [copy("before-restore", 40_000)] }), "00030000"),
+            (json!({ "kept_copies": deleted }), "before-deletion"),
+            (json!({ "kept_copies": deleted, "backup": { "held": held } }), "before-deletion"),
+            (json!({ "kept_copies": newest, "backup": { "held": held } }), "00010000"),
+            (json!({ "kept_copies": [copy("newest-copy", 20_000)], "backup": { "held": held } }), "newest-copy"),
+            (json!({ "kept_copies": deleted, "last_restore": rewound }), "newest-copy"),
+            (json!({ "backup": damage("00030000", true) }), "00010000"),
+            (json!({ "backup": damage("", false), "kept_copies": [copy("newest-copy", 5_000)] }), "newest-copy"),
+            (json!({ "backup": damage("", false) }), "00030000"),
+        ] {
+            let status = status(&changes);
+            let mut points = RestorePoints::of_copies(&status);
+            points.add_listed_backups(&backups(&[10_000, 30_000]), NOW);
+            assert_eq!(points.choose(&Selector::NewestGood).unwrap().id, expected, "{changes}");
+        }
+    }
+
+    #[test]
+    fn a_revision_comes_from_the_log_and_is_returned_to_only_for_other_images() {
+        let mut status = status(&json!({}));
+        let recorded = json!([{ "id": "00040000", "taken": 40_000, "bytes": 1, "revision": 1 }]);
+        status.restore_history.as_mut().unwrap().backups = serde_json::from_value(recorded).unwrap();
+        let mut listed = backups(&[10_000, 30_000, 40_000, 50_000]);
+        listed[3].is_foreign = true;
+        let mut points = RestorePoints::of_copies(&status);
+        points.add_listed_backups(&listed, NOW);
+        let found: Vec<_> = points.all.iter().map(|point| (point.revision, points.rollback_target(point))).collect();
+        assert_eq!(found, [(None, None), (Some(1), Some(1)), (Some(2), None), (Some(1), Some(1))]);
+        assert_eq!(points.all[1].images, ["web@1"]);
+    }
+}

@@ -1,0 +1,81 @@
+//! Which revision of a workload wrote the data in each restore point.
+//!
+//! This is recorded in the log, because a stolen host can forge everything in a workload's repository.
+
+use std::collections::BTreeSet;
+
+use postroad_core::time::WallTime;
+use serde::{Deserialize, Serialize};
+
+use super::{MadeBackup, WorkloadBackups, is_same_snapshot};
+use crate::{
+    mutation::{RecoveryFault, has_recovery_fault},
+    workload::{limits::RECORDED_BACKUPS_MAX, revision::History},
+};
+
+/// The number of digits with which restic shows a snapshot's id.
+const ID_DIGITS: usize = 8;
+
+/// The revisions of the newest backup and of the one before it are kept, in case the newest turns out to be damaged.
+const PINNED_REVISIONS: usize = 2;
+
+/// A successful backup, and the revision that was running when it was made.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RecordedBackup {
+    /// The first digits of restic's id.
+    pub id: String,
+    pub taken: WallTime,
+    pub bytes: u64,
+    pub revision: u32,
+}
+
+impl WorkloadBackups {
+    pub(in crate::workload) fn record(&mut self, made: &MadeBackup, revision: u32) {
+        let id = made.snapshot.chars().take(ID_DIGITS).collect();
+        self.recorded.push(RecordedBackup { id, taken: made.taken, bytes: made.bytes, revision });
+        if self.recorded.len() > RECORDED_BACKUPS_MAX {
+            let oldest = usize::from(self.is_held(&self.recorded[0]));
+            self.recorded.remove(oldest);
+        }
+    }
+
+    fn is_held(&self, backup: &RecordedBackup) -> bool {
+        self.held.as_ref().is_some_and(|held| is_same_snapshot(&held.backup.snapshot, &backup.id))
+    }
+
+    /// The revisions that a recovery may need, which are therefore the last to be pruned from the history.
+    pub(in crate::workload) fn pinned_revisions(&self) -> BTreeSet<u32> {
+        let mut pinned = BTreeSet::new();
+        if has_recovery_fault(RecoveryFault::RevisionPruned) {
+            return pinned;
+        }
+        let damage = self.log.verification.damage.as_ref();
+        for backup in self.recorded.iter().rev() {
+            let is_damaged = damage.is_some_and(|open| open.damage.includes(&backup.id));
+            if !is_damaged && pinned.len() < PINNED_REVISIONS {
+                pinned.insert(backup.revision);
+            }
+        }
+        pinned.extend(self.recorded.iter().filter(|backup| self.is_held(backup)).map(|backup| backup.revision));
+        pinned
+    }
+}
+
+impl History {
+    /// From when each revision was the current one, oldest first. A revision that was never proven counts as its rollback
+    /// target, because nothing can return to it.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn timeline(&self) -> Vec<(WallTime, u32)> {
+        let mut timeline = Vec::new();
+        for rollout in &self.rollouts {
+            if !rollout.is_manual_rollback {
+                let is_unproven = self.revision(rollout.revision).is_some_and(|revision| revision.proven.is_none());
+                let fallback = rollout.fallback.filter(|_| is_unproven || rollout.has_failed());
+                timeline.push((rollout.began, fallback.unwrap_or(rollout.revision)));
+            }
+            timeline.extend(rollout.rollback_began.zip(rollout.fallback));
+        }
+        timeline
+    }
+}
