@@ -16,6 +16,7 @@ use tokio::{
     time::{Instant, sleep},
 };
 
+pub(crate) use self::host::ImageStore;
 use self::{
     disk::Disk,
     truth::{Machine, Truth},
@@ -113,7 +114,7 @@ impl SimData {
         self.kill(host);
         let mut truth = self.truth();
         let machine = truth.machine(host);
-        SimDataHost { data: self.clone(), host, clock: machine.clock.clone(), run: machine.run }
+        SimDataHost { data: self.clone(), host, clock: machine.clock.clone(), run: machine.run, images: None }
     }
 
     /// Kills the node's process. The workload's program keeps running.

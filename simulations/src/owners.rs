@@ -3,7 +3,9 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use postroad_actors::{control::status::leader_facts, problem::ProblemAges};
+use postroad_actors::{
+    control::status::leader_facts, problem::ProblemAges, status::status, workload::status::WorkloadStatus,
+};
 use postroad_cluster::{
     command::Action,
     id::{Name, NodeId},
@@ -226,6 +228,19 @@ pub fn record(world: &World) -> Option<WorkloadRecord> {
 #[must_use]
 pub fn ownership(world: &World) -> Option<Ownership> {
     record(world)?.ownership.map(|ownership| *ownership)
+}
+
+/// Fetches the workloads as an operator would: through JSON, and from a control node that may not be the leader.
+///
+/// # Errors
+/// Fails if no node leads.
+pub fn statuses(world: &World) -> Result<Vec<WorkloadStatus>, String> {
+    let leader = world.leader().and_then(|index| world.hosts[index].node.as_ref()).ok_or("no node leads")?;
+    let mut running = world.hosts.iter().filter_map(|host| host.node.as_ref());
+    let asked = running.rfind(|node| node.control().group().is_some()).unwrap_or(leader);
+    let seen = ProblemAges::default();
+    let shown = status(asked.components(), leader_facts(leader.control(), &seen), &[], &seen);
+    serde_json::to_value(shown.workloads).and_then(serde_json::from_value).map_err(|error| error.to_string())
 }
 
 /// Returns each host's latest workload report to the leader.

@@ -170,13 +170,21 @@ impl SimReplicas {
 
     /// Returns the runner for a node that is starting. The start closed all of the host's sockets, so replicas that are
     /// still running listen again.
-    pub(crate) fn on(&self, host: Host, clock: SimClock, network: SimNetwork) -> SimReplicaRunner {
+    pub(crate) fn on(
+        &self,
+        host: Host,
+        clock: SimClock,
+        network: SimNetwork,
+        engines: &SimEngines,
+    ) -> SimReplicaRunner {
         let mut truth = self.truth();
         truth.networks.insert(host, network);
         for (_, replica) in truth.running.iter().filter(|((of, _), _)| *of == host) {
             replica.0.has_network.notify_one();
         }
-        SimReplicaRunner { replicas: self.clone(), host, clock, data: Arc::new(truth.data.on(host)) }
+        let mut data = truth.data.on(host);
+        data.images = Some(Arc::new(engines.clone()));
+        SimReplicaRunner { replicas: self.clone(), host, clock, data: Arc::new(data) }
     }
 
     /// Returns all running replicas of the workload.

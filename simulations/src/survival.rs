@@ -27,6 +27,7 @@ use self::{
 use crate::{
     mutation::{self, Mutation},
     network::PathCondition,
+    owners,
     run::{STACK_BYTES, panics},
     sweep::sweep_with,
     world::World,
@@ -131,7 +132,7 @@ async fn live(seed: u64) -> Result<Vec<Fault>, String> {
         sleep(RECOVERY).await;
     }
 
-    let statuses = fleet::ask(&world)?;
+    let statuses = owners::statuses(&world)?;
     let mut cases = Vec::new();
     for workload in &plan.workloads {
         let status = statuses.iter().find(|status| status.name == workload.name);

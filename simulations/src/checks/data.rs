@@ -223,7 +223,12 @@ impl DataCheck {
         };
         let Record { term: recorded, role, copy, .. } = record;
         let generation = copy.map(|copy| copy.generation);
-        let is_excused = is_harmed || generation.is_none() && self.discarded.contains(&index);
+        // A standby that became the owner for a restore gives up its copy when the restore starts to write.
+        let is_restoring = self
+            .owners
+            .last_key_value()
+            .is_some_and(|(_, (owner, origin))| *origin == Origin::Own && world.index_of(*owner) == Some(index));
+        let is_excused = is_harmed || generation.is_none() && (is_restoring || self.discarded.contains(&index));
         if role == postroad_copier::Role::Standby {
             let generation = generation.map(|it| Generation { term: it.term, counter: it.counter });
             if (recorded < term || generation < reported) && !is_excused {

@@ -91,6 +91,7 @@ impl BackupStore for SimDataHost {
         let directory = if is_staged { scratch(&data.workload, "stage") } else { String::new() };
         let roots = places(&directory, &root_names(&data));
         let at_start = Image::of(&self.data.truth().machine(host).disk, &roots);
+        let images = self.images.as_ref().map(|store| store.export(host, &data.program)).unwrap_or_default();
         self.call_after(TRANSFER_TAKES, move |truth| {
             let files = Image::of(&truth.machine(host).disk, &roots);
             let is_spoiled = files != at_start;
@@ -101,7 +102,7 @@ impl BackupStore for SimDataHost {
             }
             let contents = Contents { roots: files.sizes(&data.roots), ..Contents::default() };
             let cluster = repository.cluster.clone();
-            let backup = SimBackup { taken, host, files, is_spoiled, is_incomplete: false, run, cluster };
+            let backup = SimBackup { taken, host, files, images, is_spoiled, is_incomplete: false, run, cluster };
             let made = truth.storage.add(&repository, backup)?;
             Ok(MadeBackup { contents: Some(Box::new(contents)), ..made })
         })
@@ -117,6 +118,7 @@ impl BackupStore for SimDataHost {
             taken: document.time,
             host: self.host,
             files: Image::default(),
+            images: Vec::new(),
             is_spoiled: false,
             is_incomplete: false,
             run,
@@ -208,10 +210,18 @@ impl BackupStore for SimDataHost {
         let directory = scratch(&data.workload, "download");
         let roots = places(&directory, &root_names(&data));
         let files = self.files_of(scratch(&data.workload, "reader"), &directory, root_names(&data));
-        self.call_after(TRANSFER_TAKES, move |truth| {
+        let download = self.call_after(TRANSFER_TAKES, move |truth| {
             let stored = truth.storage.open(&repository, false)?.get(&snapshot).cloned();
             let backup = stored.filter(|backup| !backup.is_incomplete).ok_or_else(|| failure(BackupCause::Other))?;
             backup.files.write(&mut truth.machine(host).disk, &roots).expect("the scratch directory is empty");
+            Ok(backup.images)
+        });
+        let store = self.images.clone();
+        Box::pin(async move {
+            let digests = download.await?;
+            if let Some(store) = store {
+                store.import(host, digests);
+            }
             Ok(files)
         })
     }

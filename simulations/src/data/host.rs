@@ -1,12 +1,15 @@
 //! The data port for one run of a node's process, and the freezes that the host's keepers perform.
 
-use std::{future::ready, io, sync::Arc, time::Duration};
+use std::{fmt, future::ready, io, sync::Arc, time::Duration};
 
 use postroad_actors::ports::{
     backup::BackupStore,
     data::{DataHost, DataPurpose, OpenData, Stage, WantedData},
 };
-use postroad_cluster::{id::Name, workload::data::DataRoot};
+use postroad_cluster::{
+    id::Name,
+    workload::{data::DataRoot, record::ProgramSpec},
+};
 use postroad_copier::{
     Error,
     files::{Files, Kind},
@@ -25,6 +28,14 @@ const OWN: &str = "own ";
 /// How long an order takes to reach a keeper.
 const ORDER_TAKES: Duration = Duration::from_millis(2);
 
+/// The hosts' container engines, as far as backups use them.
+pub(crate) trait ImageStore: fmt::Debug + Send + Sync {
+    /// Returns the digests of a program's images that the host has and no registry does.
+    fn export(&self, host: Host, program: &ProgramSpec) -> Vec<String>;
+
+    fn import(&self, host: Host, digests: Vec<String>);
+}
+
 /// The data port of one node process. Every call fails once that process has exited.
 #[derive(Clone, Debug)]
 pub struct SimDataHost {
@@ -32,6 +43,8 @@ pub struct SimDataHost {
     pub(super) host: Host,
     pub(super) clock: SimClock,
     pub(super) run: u64,
+    /// Where backups get their images from, and restores put them.
+    pub(crate) images: Option<Arc<dyn ImageStore>>,
 }
 
 pub(super) fn root_name(root: &DataRoot) -> String {

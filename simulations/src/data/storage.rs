@@ -21,6 +21,8 @@ pub struct SimBackup {
     pub host: Host,
     /// The files. Empty for a backup of the cluster state.
     pub files: Image,
+    /// The digests of the images that it contains.
+    pub images: Vec<String>,
     /// Whether the files changed during the upload.
     pub is_spoiled: bool,
     /// Whether the storage has lost some of its data.

@@ -8,12 +8,7 @@ use std::{
     time::Duration,
 };
 
-use postroad_actors::{
-    control::status::leader_facts,
-    problem::ProblemAges,
-    status::status,
-    workload::status::{WorkloadState, WorkloadStatus},
-};
+use postroad_actors::workload::status::{WorkloadState, WorkloadStatus};
 use postroad_cluster::{
     command::Action,
     id::{Name, NodeId},
@@ -74,7 +69,7 @@ pub(super) async fn build(world: &mut World, plan: &Plan) -> Result<(), String> 
     }
 
     let deadline = world.age() + START_WITHIN;
-    while let Some(late) = ask(world)?.into_iter().find(|workload| !has_started(workload)) {
+    while let Some(late) = owners::statuses(world)?.into_iter().find(|workload| !has_started(workload)) {
         if world.age() >= deadline {
             return Err(format!("a workload has not started: {late:?}"));
         }
@@ -97,7 +92,7 @@ async fn await_last_change_of_voters(world: &World) -> Result<(), String> {
     let mut before = Vec::new();
     for _ in 0..=VOTER_CHANGES_MAX {
         let mut voters = Vec::new();
-        for workload in ask(world)? {
+        for workload in owners::statuses(world)? {
             voters.push(workload.voters.into_iter().map(|voter| voter.relay).collect::<Vec<_>>());
         }
         if voters == before {
@@ -142,16 +137,6 @@ fn node_id(world: &World, index: usize) -> Result<NodeId, String> {
 fn has_started(workload: &WorkloadStatus) -> bool {
     let has_copy = workload.data.as_ref().is_none_or(|data| data.copy.is_some());
     workload.state == WorkloadState::Running && workload.open_rollout().is_none() && has_copy
-}
-
-/// Fetches the workloads as an operator would: through JSON, and from a control node that may not be the leader.
-pub(super) fn ask(world: &World) -> Result<Vec<WorkloadStatus>, String> {
-    let leader = world.leader().and_then(|index| world.hosts[index].node.as_ref()).ok_or("no node leads")?;
-    let mut running = world.hosts.iter().filter_map(|host| host.node.as_ref());
-    let asked = running.rfind(|node| node.control().group().is_some()).unwrap_or(leader);
-    let seen = ProblemAges::default();
-    let shown = status(asked.components(), leader_facts(leader.control(), &seen), &[], &seen);
-    serde_json::to_value(shown.workloads).and_then(serde_json::from_value).map_err(|error| error.to_string())
 }
 
 pub(super) async fn drain(world: &World, index: usize) -> Result<(), String> {

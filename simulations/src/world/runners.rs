@@ -54,7 +54,7 @@ impl SimHost {
         if !self.runs_workloads {
             return None;
         }
-        let processes = Arc::new(replicas.on(self.host, self.clock.clone(), self.applications.clone()));
+        let processes = Arc::new(replicas.on(self.host, self.clock.clone(), self.applications.clone(), engines));
         if !self.has_engine {
             return Some(processes);
         }

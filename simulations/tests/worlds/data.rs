@@ -35,6 +35,7 @@ mod deleted_copies;
 mod moments;
 mod moves;
 mod promotions;
+mod recoveries;
 mod restores;
 mod standby;
 mod switched_off;

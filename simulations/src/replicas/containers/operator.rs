@@ -7,7 +7,7 @@ use postroad_cluster::{
 };
 
 use super::{Machine, SEED, SERVICES, SimEngines, Truth, digests};
-use crate::network::Host;
+use crate::{data::ImageStore, network::Host};
 
 impl Truth {
     /// Stops a container through its engine.
@@ -110,11 +110,36 @@ impl SimEngines {
         });
     }
 
+    /// Replaces a powered-off host's engine with an empty one.
+    #[doc(hidden)]
+    pub fn reinstall(&self, host: Host) {
+        self.change(|truth| {
+            let machine = truth.machine(host);
+            *machine = Machine { crashes: machine.crashes, events: machine.events, ..Machine::default() };
+        });
+    }
+
     /// Removes the images that no container uses, as `docker image prune -a` does.
     pub fn prune(&self, host: Host) {
         self.change(|truth| {
             let Machine { images, containers, .. } = truth.machine(host);
             images.retain(|digest, _| containers.values().any(|container| container.image == *digest));
         });
+    }
+}
+
+impl ImageStore for SimEngines {
+    fn export(&self, host: Host, program: &ProgramSpec) -> Vec<String> {
+        let images = program.containers.iter().flat_map(|containers| containers.images.values());
+        let mut own: Vec<String> =
+            images.filter(|image| image.upstream.is_none()).map(|image| image.digest.clone()).collect();
+        own.retain(|digest| self.truth().machine(host).images.contains_key(digest));
+        own
+    }
+
+    fn import(&self, host: Host, digests: Vec<String>) {
+        for digest in digests {
+            self.change(|truth| _ = truth.machine(host).images.entry(digest).or_default());
+        }
     }
 }

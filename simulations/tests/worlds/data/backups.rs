@@ -41,7 +41,7 @@ impl Shop {
         set_backups(&self.world, minute_of_day).await;
     }
 
-    async fn request_backup(&self) {
+    pub(super) async fn request_backup(&self) {
         change(&self.world, WorkloadAction::Backup(BackupAction::Request { workload: Some(name()) })).await;
     }
 

@@ -24,7 +24,7 @@ use crate::{
 };
 
 impl Shop {
-    async fn order_restore(&self, action: RestoreAction) {
+    pub(super) async fn order_restore(&self, action: RestoreAction) {
         change(&self.world, WorkloadAction::Restore { name: name(), action }).await;
     }
 
@@ -33,7 +33,7 @@ impl Shop {
         self.order_restore(RestoreAction::Begin(RestoreOrder { taken, source, directory: None })).await;
     }
 
-    async fn restore_result(&mut self) -> RestoreResult {
+    pub(super) async fn restore_result(&mut self) -> RestoreResult {
         self.until("the restore ends", 120, |shop| shop.record().restores.current.is_none()).await;
         self.record().restores.outcome.expect("a restore has ended").result
     }

@@ -58,7 +58,7 @@ impl Shop {
         shop
     }
 
-    async fn declare_off(&self, hosts: &[usize]) {
+    pub(super) async fn declare_off(&self, hosts: &[usize]) {
         let state = state(&self.world);
         let nodes = hosts.iter().map(|index| state.node_by_name(&self.world.hosts[*index].name).unwrap().0);
         self.propose(Action::NodesOff { nodes: nodes.collect::<BTreeSet<_>>() }).await;
@@ -76,10 +76,11 @@ impl Shop {
     }
 
     /// Puts an empty host in the place of one that was declared off.
-    async fn replace(&mut self, lost: usize) {
+    pub(super) async fn replace(&mut self, lost: usize) {
         let node = state(&self.world).node_by_name(&self.world.hosts[lost].name).unwrap().0;
         let invitation = self.world.reenrolment(node, None).await.unwrap();
         self.world.hosts[lost].disk.replace();
+        self.world.engines.reinstall(host(lost));
         self.harm(lost, Harm::DiskReplaced);
         // The new server has no files of a former owner, so it may get copies.
         self.world.data.allow_discard(host(lost));
