@@ -113,18 +113,25 @@ impl Site {
     pub async fn found(&mut self, files: &Arc<dyn Files>, workload: u64, since: u64) -> Result<Record, Error> {
         let work = self.work(files);
         let mut next = State::new(workload, since, Role::Owner { since });
-        match recover(&work).await?.filter(|state| state.record.workload == workload) {
+        let before = recover(&work).await?.filter(|state| state.record.workload == workload);
+        let was_standby = before.as_ref().is_some_and(|state| state.record.role == Role::Standby);
+        match before {
             Some(state) if state.record.role == next.record.role => return confirmed(&work, state, 0).await,
             Some(state) if state.record.term > since => return Err(Error::Superseded(state.record.term)),
             Some(state) => next.counter = state.counter,
             None => {}
         }
+        let wall = work.clock.wall();
         let founded = work.run(move |disk| {
             next.roots = roots::own_all(disk, Identities::new())?;
+            if was_standby {
+                takeover::prepare(disk, &Index::read(disk, INDEX).ok().flatten().unwrap_or_default(), wall)?;
+            }
             // The files may have been restored from anywhere.
             stored::remove(disk, INDEX)?;
             stored::sync_names(disk)?;
             next.store(disk)?;
+            drop(takeover::finish(disk));
             Ok(next.reported_record())
         });
         founded.await

@@ -383,3 +383,23 @@ fn an_owner_that_returns_in_time_keeps_its_data_and_ends_the_restore() {
         assert_eq!(shop.losses(), 0);
     });
 }
+
+#[test]
+fn a_held_copy_survives_if_the_operator_cancels_the_restore_and_accepts_the_new_owners_files() {
+    run(|| async {
+        let mut shop = Shop::new(9_603).await;
+        shop.world.data.edit(host(A), &[Edit::RemoveAll]);
+        let (taken, files) = shop.await_copy(B, KeptKind::BeforeDeletion).await;
+        shop.world.crash(A);
+        shop.stays("the owner becomes unreachable", 20, |_| true).await;
+        let order = RestoreOrder { taken, source: RestoreSource::Copy { node: shop.id(B) }, directory: None };
+        shop.order_restore(RestoreAction::BeginOnStandby(shop.id(B), order)).await;
+        shop.catch("the standby becomes the owner", 60, |shop| shop.ownership().owner == shop.id(B)).await;
+        shop.order_restore(RestoreAction::Cancel).await;
+        shop.promote(B).await;
+        shop.stays("it writes", 20, |shop| shop.runs_on(B)).await;
+        let listed = shop.world.data.restore_listed(host(B)).await.unwrap();
+        let held = listed.into_iter().find(|listed| listed.copy.taken == taken).expect("the copy is still held");
+        assert_eq!(held.files.unwrap().difference(&files), "");
+    });
+}

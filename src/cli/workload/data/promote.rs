@@ -128,10 +128,10 @@ fn other_restore_points(status: &WorkloadStatus, to: &str) -> Vec<String> {
     for copy in on_standby().filter(|copy| copy.kind == MomentKind::EarlierCopy) {
         facts.push(format!("The promotion discards the earlier copy {}, taken {} ago", copy.id, copy.age()));
     }
-    // A copy from before a restore already has all of its blocks.
-    for copy in on_standby().filter(|copy| copy.kind.is_held() && copy.kind != MomentKind::BeforeRestore) {
+    for copy in on_standby().filter(|copy| copy.is_dropped_by_promotion) {
         facts.push(format!(
-            "The held copy {} survives the promotion only if {to} has the disk space to complete it, up to 8 GiB",
+            "The promotion discards the held copy {0}, because {to} has too little disk space to keep it, or it is too \
+             large. To use that copy, run this instead: postroad workload restore {name} --at {0}",
             copy.id
         ));
     }
@@ -211,14 +211,14 @@ mod tests {
                 "backup": { "last": { "snapshot": "0123abcdef", "taken": backup_taken } },
                 "kept_copies": [
                     copy("newest", "newest-copy", "b"), copy("earlier", "earlier-copy", "b"),
-                    copy("deleted", "before-set-back", "b"), copy("elsewhere", "earlier-copy", "a"),
+                    { "id": "held", "kind": "before-set-back", "node": "b", "is_dropped_by_promotion": true }, copy("kept", "before-set-back", "b"), copy("elsewhere", "earlier-copy", "a"),
                 ],
             }))
             .unwrap();
             let facts = other_restore_points(&status, "b");
             assert_eq!(facts[0].ends_with("postroad workload restore shop --at 0123abcd"), is_mentioned, "{facts:?}");
             let [discarded, held] = &facts[usize::from(is_mentioned)..] else { panic!("{facts:?}") };
-            assert!(discarded.contains("copy earlier,") && held.contains("copy deleted "), "{facts:?}");
+            assert!(discarded.contains("copy earlier,") && held.contains("held copy held,"), "{facts:?}");
         }
     }
 
