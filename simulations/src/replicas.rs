@@ -44,7 +44,7 @@ pub use self::{
 };
 use crate::{
     clock::SimClock,
-    data::{SimData, SimDataHost},
+    data::{ImageStore, SimData, SimDataHost},
     network::{Host, SimNetwork},
 };
 
@@ -175,7 +175,7 @@ impl SimReplicas {
         host: Host,
         clock: SimClock,
         network: SimNetwork,
-        engines: &SimEngines,
+        images: Arc<dyn ImageStore>,
     ) -> SimReplicaRunner {
         let mut truth = self.truth();
         truth.networks.insert(host, network);
@@ -183,7 +183,7 @@ impl SimReplicas {
             replica.0.has_network.notify_one();
         }
         let mut data = truth.data.on(host);
-        data.images = Some(Arc::new(engines.clone()));
+        data.images = Some(images);
         SimReplicaRunner { replicas: self.clone(), host, clock, data: Arc::new(data) }
     }
 

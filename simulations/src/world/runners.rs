@@ -54,7 +54,8 @@ impl SimHost {
         if !self.runs_workloads {
             return None;
         }
-        let processes = Arc::new(replicas.on(self.host, self.clock.clone(), self.applications.clone(), engines));
+        let processes =
+            Arc::new(replicas.on(self.host, self.clock.clone(), self.applications.clone(), Arc::new(engines.clone())));
         if !self.has_engine {
             return Some(processes);
         }

@@ -241,7 +241,7 @@ fn everything_is_restored_onto_empty_servers() {
 }
 
 #[test]
-fn a_single_host_is_restored_and_never_starts_on_an_empty_disk() {
+fn a_single_host_is_restored_with_a_small_data_directory_and_never_starts_on_an_empty_disk() {
     let Some(datacenter) = Datacenter::start(2) else { return };
     datacenter.control(&["dns", "shop.example.org", "ams-1"]);
     datacenter.run(LAPTOP, &format!("postroad setup harbour root@ams-1 {UNATTENDED}"));
@@ -249,6 +249,8 @@ fn a_single_host_is_restored_and_never_starts_on_an_empty_disk() {
     let Some(backups) = back_up(&datacenter) else { return };
 
     lose(&datacenter, &["ams-1"]);
+    // The download fits only on Docker's disk, where the volume does not exist yet.
+    datacenter.run("fra-1", "mkdir /var/lib/postroad; mount -t tmpfs -o size=64m,mode=700 small /var/lib/postroad");
     recover(&datacenter, &format!("--off ams-1=root@fra-1 {backups}"), "fra-1");
     // A restore keeps the files that it replaces, so there would be a database if one had been made.
     let listed = datacenter.until_json(LAPTOP, "workload restore shop", |_| true);

@@ -27,7 +27,7 @@ pub(in super::super) fn check(level: Level, nodes: &[Node], lost: &[Name], is_re
     };
     if is_restore {
         let hint = "Restore it manually on a new host: postroad restore FILE --authority FILE --name NODE --advertise \
-                    ADDRESS";
+                    HOST:PORT";
         return too_low("The level of a backup cannot be raised".to_owned(), hint.to_owned());
     }
     let survivors = || nodes.iter().filter(|node| lost.iter().all(|name| name.as_str() != node.name));

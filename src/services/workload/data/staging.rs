@@ -16,9 +16,10 @@ use postroad_cluster::{
     id::Name,
     workload::{archivist::view::RestoreSpace, data::DataRoot},
 };
+use postroad_copier::Error;
 use rustix::fs::{Access, AtFlags, CWD, accessat, statvfs};
 
-use super::{SystemData, fitness, in_time, make_directory, on_disk, scratch};
+use super::{NOWHERE, SystemData, engine_failed, fitness, in_time, make_directory, on_disk, scratch};
 
 /// The start of the directory's name. The path of the node's data directory follows, because nodes may share a disk.
 const PREFIX: &str = ".postroad-staging";
@@ -154,11 +155,21 @@ impl SystemData {
     pub(super) async fn disks(&self, workload: &Name, roots: &[DataRoot]) -> Disks {
         let mut paths = Vec::new();
         for root in roots {
-            if let Ok(found) = in_time(self.find(workload, root)).await {
-                paths.push(found.path);
-            }
+            paths.extend(in_time(self.current_or_future_path(workload, root)).await);
         }
         Disks { node: self.node.clone(), workload: workload.clone(), paths }
+    }
+
+    /// A replacement host creates its volumes only when the restore starts to write.
+    async fn current_or_future_path(&self, workload: &Name, root: &DataRoot) -> Result<PathBuf, Error> {
+        let found = self.find(workload, root).await?;
+        match root {
+            DataRoot::Volume(name) if found.path == self.own(NOWHERE) => {
+                let path = self.engine()?.path_of_new_volume(name).await.map_err(engine_failed)?;
+                on_disk(move || fitness::resolve(&path)).await
+            }
+            _ => Ok(found.path),
+        }
     }
 
     pub(super) async fn measure_restore_space(&self, wanted: WantedData) -> Option<RestoreSpace> {

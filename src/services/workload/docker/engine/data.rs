@@ -1,6 +1,6 @@
 //! The engine operations that copies and backups of a workload's data need.
 
-use std::fs::File;
+use std::{fs::File, path::PathBuf};
 
 use postroad_actors::ports::engine::{ContainerPlan, EngineError, EngineErrorKind};
 use postroad_cluster::workload::{
@@ -41,6 +41,12 @@ impl SystemEngine {
             Err(error) if error.kind != EngineErrorKind::Missing => Err(error),
             Ok(_) | Err(_) => Ok(Volume::Missing),
         }
+    }
+
+    /// Where the engine would keep the files of a new volume.
+    pub(crate) async fn path_of_new_volume(&self, name: &str) -> Result<PathBuf, EngineError> {
+        let info = self.0.client.get("/info").await?;
+        Ok([text(&info["DockerRootDir"]), "volumes", name, "_data"].into_iter().collect())
     }
 
     /// Creates the volumes that are missing on a standby, and protects them from pruning.
