@@ -53,6 +53,8 @@ pub enum Order {
     UseRevision(u32),
     Promote {
         standby: String,
+        /// The standby's copy, or `None` if the standby has not listed it yet.
+        copy: Option<Moment>,
     },
     /// Make this node the host of the data, in place of an owner that gets no new host.
     ChooseHost(String),
@@ -94,8 +96,6 @@ pub struct WorkloadRecovery {
     accepted: Vec<(Order, u64)>,
     /// The restore point that is being promoted or restored.
     chosen: Option<Moment>,
-    /// The restore point to which the last order belongs.
-    proposed: Option<Moment>,
     last_progress: Duration,
     first_rejection: Option<Duration>,
     failure: Option<String>,
@@ -150,12 +150,9 @@ impl WorkloadRecovery {
             Step::Done => return Action::Done,
             Step::Blocked(reason) => return Action::Failed(reason),
             Step::ListBackups(host) => return Action::ListBackups(host),
-            Step::Send(order, point) if !self.was_accepted(&order) => {
-                self.proposed = point;
-                return Action::Send(order);
-            }
+            Step::Send(order) if !self.was_accepted(&order) => return Action::Send(order),
             Step::WaitForRestore => self.last_progress = now.elapsed,
-            Step::Send(..) | Step::Wait | Step::WaitForOwner => {}
+            Step::Send(_) | Step::Wait | Step::WaitForOwner => {}
         }
         if now.elapsed.saturating_sub(self.last_progress) > START_TIMEOUT {
             return Action::Failed(status.reason.clone().unwrap_or_else(|| format!("it is {}", status.state.as_str())));
@@ -172,8 +169,10 @@ impl WorkloadRecovery {
     }
 
     pub fn accepted(&mut self, order: Order, entry: u64, now: Now) {
-        if matches!(order, Order::Promote { .. } | Order::Restore { .. }) {
-            self.chosen = Some(self.proposed.take().unwrap_or_default());
+        match &order {
+            Order::Promote { copy, .. } => self.chosen = Some(copy.clone().unwrap_or_default()),
+            Order::Restore { point, .. } => self.chosen = Some(point.clone()),
+            Order::UseRevision(_) | Order::ChooseHost(_) => {}
         }
         self.accepted.push((order, entry));
         self.last_progress = now.elapsed;
@@ -188,8 +187,8 @@ impl WorkloadRecovery {
 
     /// The restore point that was promoted or restored.
     #[must_use]
-    pub const fn restore_point(&self) -> Option<&Moment> {
-        self.chosen.as_ref()
+    pub fn restore_point(&self) -> Option<&Moment> {
+        self.chosen.as_ref().filter(|point| !point.id.is_empty())
     }
 
     fn has_retried_enough(&mut self, now: Now) -> bool {

@@ -23,8 +23,7 @@ pub(super) enum Step {
     WaitForOwner,
     WaitForRestore,
     ListBackups(String),
-    /// An order, and the restore point that it serves.
-    Send(Order, Option<Moment>),
+    Send(Order),
     /// Only the operator can help, for this reason.
     Blocked(String),
 }
@@ -49,10 +48,7 @@ impl Step {
             self,
             Self::WaitForOwner
                 | Self::ListBackups(_)
-                | Self::Send(
-                    Order::UseRevision(_) | Order::Promote { .. } | Order::Restore { takes_over: true, .. },
-                    _
-                )
+                | Self::Send(Order::UseRevision(_) | Order::Promote { .. } | Order::Restore { takes_over: true, .. })
         )
     }
 }
@@ -162,7 +158,10 @@ impl<'a> Situation<'a> {
         if let Some(standby) = data.promotable()
             && (point == standby_copy || standby_copy.is_none())
         {
-            return self.with_revision(Order::Promote { standby: standby.to_owned() }, standby_copy);
+            return self.with_revision(
+                Order::Promote { standby: standby.to_owned(), copy: standby_copy.cloned() },
+                standby_copy,
+            );
         }
         let Some(point) = point else { return self.without_restore_points() };
         let takes_over = host != owner;
@@ -187,7 +186,7 @@ impl<'a> Situation<'a> {
         match self.reporting_host() {
             Some(_) if !self.lost.is_unreplaced(owner) => Step::Wait,
             Some(_) if self.status.backup.is_none() => self.without_restore_points(),
-            Some(host) => Step::Send(Order::ChooseHost(host.to_owned()), None),
+            Some(host) => Step::Send(Order::ChooseHost(host.to_owned())),
             None => Step::Wait,
         }
     }
@@ -224,8 +223,8 @@ impl<'a> Situation<'a> {
         }
         let target = point.and_then(|point| self.points().rollback_target(point));
         match target {
-            Some(revision) if self.lost.supports_takeover() => Step::Send(Order::UseRevision(revision), None),
-            _ => Step::Send(order, point.cloned()),
+            Some(revision) if self.lost.supports_takeover() => Step::Send(Order::UseRevision(revision)),
+            _ => Step::Send(order),
         }
     }
 
@@ -233,7 +232,7 @@ impl<'a> Situation<'a> {
     fn switch_revision_late(self, point: &Moment) -> Option<Step> {
         let revision = self.points().rollback_target(point)?;
         let is_stuck = self.status.candidates.iter().any(cannot_get_images);
-        (is_stuck && !self.lost.supports_takeover()).then_some(Step::Send(Order::UseRevision(revision), None))
+        (is_stuck && !self.lost.supports_takeover()).then_some(Step::Send(Order::UseRevision(revision)))
     }
 
     const fn must_list_backups(self) -> bool {
@@ -278,12 +277,12 @@ mod tests {
 
     fn summary(step: Step) -> String {
         match step {
-            Step::Send(Order::Restore { point, host, takes_over }, _) => {
+            Step::Send(Order::Restore { point, host, takes_over }) => {
                 format!("restore {} on {host}{}", point.id, if takes_over { " as owner" } else { "" })
             }
-            Step::Send(Order::Promote { standby }, _) => format!("promote {standby}"),
-            Step::Send(Order::ChooseHost(host), _) => format!("choose {host}"),
-            Step::Send(Order::UseRevision(revision), _) => format!("revision {revision}"),
+            Step::Send(Order::Promote { standby, .. }) => format!("promote {standby}"),
+            Step::Send(Order::ChooseHost(host)) => format!("choose {host}"),
+            Step::Send(Order::UseRevision(revision)) => format!("revision {revision}"),
             Step::Blocked(_) => "Blocked".to_owned(),
             other => format!("{other:?}"),
         }

@@ -218,7 +218,7 @@ impl Shop {
     fn command_for(&self, order: &Order) -> Command {
         let node = |name: &str| -> NodeId { self.id(self.index_named(name)) };
         let action = match order {
-            Order::Promote { standby } => return owners::ordering(DataOrder::Promote(node(standby))),
+            Order::Promote { standby, .. } => return owners::ordering(DataOrder::Promote(node(standby))),
             Order::UseRevision(revision) => RestoreAction::UseRevision(*revision),
             Order::ChooseHost(chosen) => RestoreAction::ChooseHost(node(chosen)),
             Order::Restore { point, host: target, takes_over } => {

@@ -86,7 +86,7 @@ impl<'a> Workloads<'a> {
                     name: name.clone(),
                     runs_on: status.serving().map(|replica| replica.node.clone()).collect(),
                     revision: status.revision,
-                    restore_point: point.filter(|point| !point.id.is_empty()).cloned(),
+                    restore_point: point.cloned(),
                     obstacle,
                 });
             }
@@ -134,7 +134,7 @@ fn send(client: &Client, lost: &LostHosts, status: &WorkloadStatus, order: &Orde
             };
             (request, format!("returning to revision {revision}, which belongs to the restore point"))
         }
-        Order::Promote { standby } => {
+        Order::Promote { standby, .. } => {
             let copy = status.data.as_ref().and_then(|data| data.copy);
             let age = copy.map(|copy| format!(", whose copy is {} old", copy.age())).unwrap_or_default();
             let order = WorkloadDataOrder::Promote { node: Some(standby.clone()) };
