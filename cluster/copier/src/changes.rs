@@ -1,4 +1,4 @@
-//! Operations that are held back: an owner's spool, or a standby's journal. Of each name and block only the last counts.
+//! Buffers operations in an owner's spool or a standby's journal. Only the last change to each path and block is kept.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,7 +14,7 @@ use crate::{
     write_behind::WriteBehind,
 };
 
-/// The bytes of blocks, one after the other. The first may be in memory, and the rest are in a file.
+/// Stores block contents sequentially. The first `memory_max` bytes are kept in memory, and the rest in a file.
 #[derive(Default)]
 pub(crate) struct Store {
     memory: Vec<u8>,
@@ -30,7 +30,7 @@ impl Store {
         Self { memory_max, ..Self::default() }
     }
 
-    /// Keeps a block's bytes, in the place of an earlier block if they fit there.
+    /// Stores a block and returns its offset. Reuses the space of the `earlier` block if the new one fits.
     fn keep(&mut self, disk: &Disk, bytes: &[u8], earlier: Option<Block>) -> Result<u64, Error> {
         let length = bytes.len() as u64;
         let offset = if let Some(earlier) = earlier.filter(|earlier| u64::from(earlier.length) >= length) {
@@ -40,7 +40,7 @@ impl Store {
                 self.end = self.end.max(self.memory_max);
                 self.room.take(disk, Root::Own, length)?;
             } else {
-                // Pages that are never touched cost nothing, while growing would copy them.
+                // Reserve everything up front, because untouched pages are free and growing the buffer would copy it.
                 self.memory.reserve_exact(self.memory_max as usize - self.memory.len());
                 self.memory.resize((self.end + length) as usize, 0);
             }
@@ -50,7 +50,8 @@ impl Store {
         if let Some(at) = offset.checked_sub(self.memory_max) {
             let file = self.file(disk)?;
             disk.at("write", BLOCKS, |_| file.write_at(at, bytes))?;
-            // A spool is never synced, and is written during the pause. Only a journal has no memory.
+            // Start writeback only for a journal, which has no memory buffer. A spool is never synced, and is written
+            // while the workload is paused.
             if self.memory_max == 0
                 && let Some(file) = &self.file
             {
@@ -71,7 +72,7 @@ impl Store {
         self.file.as_ref().map_or(Ok(()), |file| disk.at("sync", BLOCKS, |_| file.sync_data()))
     }
 
-    /// Gives operations the bytes of their blocks; nothing if those are damaged.
+    /// Loads the block contents for `operations`. Returns `None` if a block is corrupt.
     pub(crate) fn load(&mut self, disk: &Disk, mut operations: Vec<Operation>) -> Result<Option<Batch>, Error> {
         let mut bytes = Vec::new();
         for operation in &mut operations {
@@ -118,7 +119,7 @@ impl Changes {
         self.by_key.is_empty()
     }
 
-    /// Adds an operation whose blocks are in these bytes.
+    /// Adds an operation. `bytes` holds the contents of its blocks.
     pub(crate) fn add(&mut self, disk: &Disk, operation: &Operation, bytes: &[u8]) -> Result<(), Error> {
         if let Operation::Remove(key) = operation {
             remove_tree(&mut self.by_key, key);
@@ -147,13 +148,16 @@ impl Changes {
         Ok(())
     }
 
-    /// Turns the pending change of a file into a removal and a new file. Returns false if the file has no pending
-    /// change, or is removed first anyway. After true, the caller must add all its blocks.
+    /// Changes a file's pending update so that it removes and recreates the file.
+    ///
+    /// Returns `false` if the file has no pending change, or is already removed first. If it returns `true`, the caller
+    /// must add all of the file's blocks.
     pub(crate) fn renew(&mut self, key: &Key) -> bool {
         self.by_key.get_mut(key).is_some_and(|change| !std::mem::replace(&mut change.is_removed, true))
     }
 
-    /// The files that borrow blocks, and whose names could come from a rename: nothing is removed or cut there first.
+    /// Returns the files that could be the target of a rename: they borrow blocks, and their path is not removed or
+    /// truncated first.
     pub(crate) fn borrowing_files(&self) -> Vec<Key> {
         let is_removed = |key: &Key| self.by_key.get(key).is_some_and(|change| change.is_removed);
         let mut files = Vec::new();
@@ -166,7 +170,7 @@ impl Changes {
         files
     }
 
-    /// The blocks whose bytes are still to be taken from the standby's files, except those of these files.
+    /// Returns the blocks that still have to be read from the standby's files, skipping the files in `except`.
     pub(crate) fn borrowed_blocks(&self, except: &BTreeSet<&Key>) -> Vec<(Key, Vec<Block>)> {
         let mut borrowed = Vec::new();
         for (key, change) in self.by_key.iter().filter(|(key, _)| !except.contains(key)) {
@@ -186,8 +190,10 @@ impl Changes {
         self.by_key.get(key).is_some_and(|change| change.blocks.contains_key(&number))
     }
 
-    /// Takes the operations out, and leaves their blocks in the store. Applying them again after a crash gives the same
-    /// files, because each name occurs once, and whatever is cut or removed is written whole afterwards.
+    /// Drains the operations, leaving their blocks in the store.
+    ///
+    /// Replaying the operations after a crash is idempotent, because each path occurs once, and anything that is
+    /// truncated or removed is then rewritten completely.
     pub(crate) fn take(&mut self) -> Vec<Batch> {
         let mut batches = Batches::default();
         for (key, change) in std::mem::take(&mut self.by_key) {

@@ -1,16 +1,17 @@
-//! Earlier copies: generations that a host keeps beside the newest one, and the files that a restore has replaced.
+//! Earlier copies: the generations that a host keeps in addition to the newest one, and the files that a restore
+//! replaced.
 //!
-//! An earlier copy is a stored index. Its blocks are found by their hashes, either in the standby's files or in the
-//! *vault*, which gets a block just before a journal overwrites its last occurrence. So an earlier copy takes only the
-//! room of what has changed since. One that has all its blocks in the vault is *self-contained*, and stays valid when
-//! its host becomes the owner.
+//! An earlier copy is a stored index. Its blocks are looked up by hash, either in the standby's files or in the
+//! *vault*. A block is added to the vault just before a journal overwrites its last occurrence, so an earlier copy only
+//! uses disk space for the data that has changed since. A copy whose blocks are all in the vault is *self-contained*,
+//! and remains valid when its host becomes the owner.
 //!
-//! - `retention`: which copies are kept
-//! - `shrinkage`: whether most of the data was deleted
-//! - `notes`: why a copy is kept longer, and which copies were dropped early
-//! - `vault`: the list of the copies, and their blocks
-//! - `keeping`: what a standby does with them when a new copy comes
-//! - `takeover`: what happens to them when a standby becomes the owner
+//! - `retention`: selects the copies to keep
+//! - `shrinkage`: detects that most of the data was deleted
+//! - `notes`: records why a copy is kept longer, and which copies were dropped early
+//! - `vault`: stores the catalog of copies and their blocks
+//! - `keeping`: updates the earlier copies when a standby receives a new copy
+//! - `takeover`: preserves the earlier copies when a standby becomes the owner
 
 pub(crate) mod keeping;
 pub(crate) mod notes;
@@ -27,32 +28,33 @@ use serde::{Deserialize, Serialize};
 /// Describes a copy that can be restored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct EarlierCopy {
-    /// The moment that it shows, by this host's clock. It also identifies the copy on this host.
+    /// When the copy was taken, by this host's clock. This also identifies the copy on this host.
     pub taken: WallTime,
     pub files: u64,
     pub bytes: u64,
     pub hold: Option<Hold>,
 }
 
-/// Why a copy stays until the operator releases it.
+/// The reason that a copy is held until the operator releases it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Hold {
-    /// The next copy has deleted most of the data.
+    /// The next copy deleted most of the data.
     Deletion,
-    /// The owner's disk was set back, and the operator has accepted its older files.
+    /// The owner's disk was rolled back, and the operator accepted its older files.
     SetBack,
-    /// A restore has replaced these files.
+    /// A restore replaced these files.
     Restore,
 }
 
-/// What a host needs to know about the copies that it receives and sends.
+/// A host's settings for the copies that it sends and receives.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Keeping {
-    /// For each of these ages, a copy is kept that is between once and twice as old. Without any, none is kept.
+    /// For each age, one copy between one and two times that age is kept. If the list is empty, no copies are kept.
     pub ages: Vec<Duration>,
-    /// The term since which the sender has owned the data.
+    /// The term in which the sender became the owner.
     pub owner_since: Option<u64>,
-    /// Whether this host tells its counter before it offers a copy, which a standby of release 0.3.0 cannot read.
+    /// Whether this host sends its counter before it offers a copy. A standby on release 0.3.0 cannot decode that
+    /// frame.
     pub tells_counter: bool,
 }
 
@@ -64,26 +66,28 @@ pub struct CompletionCost {
     pub bytes: u64,
 }
 
-/// What can be restored from one host.
+/// The copies that can be restored from one host.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Kept {
-    /// The generation that is in a standby's files.
+    /// The generation that is currently in a standby's files.
     pub newest: Option<EarlierCopy>,
-    /// The names of the roots that this generation has.
+    /// The names of the roots in that generation.
     pub roots: Vec<String>,
-    /// The oldest comes first.
+    /// The earlier copies, oldest first.
     pub earlier: Vec<EarlierCopy>,
-    /// The room that their blocks take.
+    /// The disk space that their blocks use.
     pub bytes: u64,
-    /// Whether a restore was interrupted, so that the files are a mix of two moments.
+    /// Whether a restore was interrupted, leaving a mix of old and restored files.
     pub is_half_restored: bool,
-    /// The last restore that this host has finished.
+    /// The last restore that this host completed.
     pub restored: Option<u64>,
-    /// Set if the owner that began in this term has offered files that are older than this standby's copy.
+    /// The term in which the owner took over, if that owner offered files that are older than this standby's copy.
     pub set_back_since: Option<u64>,
-    /// The copy whose removal for lack of disk space left no earlier copy, until there is an old enough one again.
+    /// The last remaining earlier copy, if it was dropped for lack of disk space. Cleared once another copy is old
+    /// enough.
     pub dropped_for_space: Option<WallTime>,
-    /// The held copy that was removed last because too many were held, until the operator releases the others.
+    /// The held copy that was most recently dropped because too many were held. Cleared when the operator releases the
+    /// others.
     pub dropped_at_limit: Option<WallTime>,
     /// The oldest held copy that was removed within the last day because the files that it depended on changed.
     pub dropped_incomplete: Option<WallTime>,

@@ -1,24 +1,24 @@
-//! Why a copy was not made.
+//! The copier's error type.
 
 use std::{fmt, io};
 
 use serde::{Deserialize, Serialize};
 
-/// Why something was not done. Each has a sentence.
+/// The reason that an operation failed. Every variant displays as a message for the operator.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Error {
     /// A root is missing, or is not the one that the host has recorded.
     Lost(String),
-    /// A root has files that are neither a copy nor discarded.
+    /// A root contains files that are not part of a copy and have not been discarded.
     Occupied(String),
-    /// The other host knows this higher term.
+    /// The peer knows of this higher term.
     Superseded(u64),
-    /// The data cannot be copied soundly, or not to that host.
+    /// The data cannot be copied correctly, either at all or to that host.
     Unsound(String),
     NoRoom(String),
-    /// The last pass did not fit into the pause.
+    /// The last pass did not finish within the maximum pause.
     PauseTooShort(String),
-    /// Another try may succeed.
+    /// A transient failure. A retry may succeed.
     Failed(String),
 }
 
@@ -32,7 +32,7 @@ impl Error {
         }
     }
 
-    /// The peer has sent what no sound host would.
+    /// The error for a protocol violation by the peer.
     pub(crate) fn of_peer(what: &str) -> Self {
         Self::Failed(format!("the other host has sent {what}"))
     }

@@ -1,4 +1,4 @@
-//! Measures what a copy would take.
+//! Estimates the size of a copy and the pause that it requires.
 
 use std::{sync::Arc, time::Duration};
 
@@ -18,26 +18,27 @@ use crate::{
     work::{Shared, Work},
 };
 
-/// A file counts as being written if its stamp changes within this time.
+/// A file is considered actively written if its stamp changes within this time.
 const WATCH: Duration = Duration::from_secs(3);
-/// Linux writes a mapped file back within this time, and the next store then changes its stamp.
+/// Linux writes back a memory-mapped file within this time. The next store then changes the file's stamp.
 const WRITE_BACK: i64 = 60 * SECOND;
-/// The pace of reading is known well enough after this time.
+/// How long to read in order to measure the read throughput.
 const SAMPLE: Duration = Duration::from_secs(1);
 
-/// What a copy would take.
+/// The estimated cost of a copy.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Estimate {
-    /// The files and the bytes of each root.
+    /// The number of files and bytes in each root.
     pub roots: Vec<(u64, u64)>,
     /// The size of the files that are being written.
     pub busy_bytes: u64,
     pub pause: Duration,
-    /// Some of the symbolic links that lead out of their roots.
+    /// A sample of the symbolic links that point outside their roots.
     pub outward_links: Vec<OutwardLink>,
 }
 
-/// Measures what a copy would take. It only reads, freezes nothing, needs no `Root::Own`, and takes some seconds.
+/// Estimates the cost of a copy, which takes a few seconds. This is read-only, does not freeze the workload, and does
+/// not need `Root::Own`.
 pub async fn estimate(files: &Arc<dyn Files>, threads: &dyn Threads, clock: &dyn Clock) -> Result<Estimate, Error> {
     let work = Work::new(files, threads, clock, Arc::default());
     let count = work.roots().len();

@@ -1,5 +1,7 @@
-//! Brings a copy from the standby to the owner. The standby lists that copy, the owner asks for the blocks that its
-//! vault lacks, and the standby sends those.
+//! Transfers a copy from the standby to the owner.
+//!
+//! The standby sends the copy's index, the owner requests the blocks that are missing from its vault, and the standby
+//! sends those blocks.
 
 use std::mem;
 
@@ -21,7 +23,7 @@ pub(crate) fn no_longer_kept() -> Error {
     Error::Unsound("that copy is no longer kept. List the moments again, and choose another".into())
 }
 
-/// The owner's side. Returns the copy's index.
+/// Runs the owner's side of a fetch, and returns the copy's index.
 pub(crate) async fn fetch(
     work: &Work<'_>,
     stream: &mut (dyn Stream + '_),
@@ -54,7 +56,7 @@ async fn ask(work: &Work<'_>, wire: &mut Wire<'_>, request: Fetch, vault: &Share
     }
     wire.send(Frame::Listed).await?;
 
-    // The blocks come in the order in which they were asked for, so a peer cannot fill the disk with others.
+    // Blocks must arrive in the requested order, so that a peer cannot fill the disk with unrequested blocks.
     let mut expected = lacking.into_iter();
     loop {
         let batch = match wire.receive().await? {
@@ -86,7 +88,7 @@ async fn ask(work: &Work<'_>, wire: &mut Wire<'_>, request: Fetch, vault: &Share
     }
 }
 
-/// Where the standby finds the blocks of a copy.
+/// The places from which the standby reads a copy's blocks.
 struct Shelves {
     vault: Vault,
     sources: Sources,
@@ -107,7 +109,7 @@ impl Shelves {
     }
 }
 
-/// The standby's side.
+/// Runs the standby's side of a fetch.
 pub(crate) async fn serve(work: &Work<'_>, wire: &mut Wire<'_>, state: &mut State, fetch: Fetch) -> Result<(), Error> {
     if fetch.workload != state.record.workload || fetch.roots != work.roots() {
         return Err(Error::Failed("the list of the data is not yet the owner's".into()));

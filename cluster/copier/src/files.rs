@@ -1,14 +1,14 @@
-//! The port to the files of one workload on one host. Every call blocks, so it is made through `Threads`.
+//! The port for accessing one workload's files on one host. Every call blocks, so it must run through `Threads`.
 
 use std::{fmt, io};
 
 use serde::{Deserialize, Serialize};
 
-/// How the names of the vault's packs begin, in [`Root::Own`].
+/// The file name prefix of the vault's packs in [`Root::Own`].
 #[doc(hidden)]
 pub const PACK_PREFIX: &str = "earlier-blocks-";
 
-/// A tree of files. No path leaves it: no symbolic link is followed, and no mount is crossed.
+/// A file tree. Paths cannot escape it, because symbolic links are not followed and mount points are not crossed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Root {
     /// The data with this index in [`Files::roots`]. It is a directory or a single file.
@@ -17,7 +17,7 @@ pub enum Root {
     Own,
 }
 
-/// A root and a path in it. The path's names are joined by `/`, and the root itself has the empty path.
+/// A root and a path within it. Path components are separated by `/`, and the empty path is the root itself.
 #[derive(Clone, Copy, Debug)]
 pub struct Place<'a> {
     pub root: Root,
@@ -32,11 +32,11 @@ pub enum Kind {
     Fifo,
     Socket,
     Device,
-    /// Something else is mounted there.
+    /// A mount point.
     Mount,
 }
 
-/// What changes when a file does. Times are nanoseconds since 1970.
+/// The metadata that changes whenever a file changes. Times are in nanoseconds since the Unix epoch.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Stamp {
     pub inode: u64,
@@ -49,7 +49,7 @@ pub struct Stamp {
 pub struct About {
     pub kind: Kind,
     pub stamp: Stamp,
-    /// When the inode was created, or 0 if that is unknown. It distinguishes inodes that have had the same number.
+    /// When the inode was created, or 0 if unknown. This detects the reuse of an inode number.
     pub born: i64,
     /// The permission bits.
     pub mode: u32,
@@ -61,7 +61,7 @@ pub struct About {
 /// Extended attributes, sorted by name.
 pub type Attributes = Vec<(Vec<u8>, Vec<u8>)>;
 
-/// What can be made.
+/// The kinds of entry that [`Files::make`] can create.
 #[derive(Clone, Copy, Debug)]
 pub enum New<'a> {
     Directory,
@@ -69,59 +69,61 @@ pub enum New<'a> {
     Symlink {
         target: &'a [u8],
     },
-    /// Another name for a file in the same root.
+    /// A hard link to a file in the same root.
     HardLink {
         existing: &'a [u8],
     },
 }
 
-/// The space of a file system, in bytes.
+/// The capacity and free space of a file system, in bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Space {
     /// Equal for roots on the same file system.
     pub device: u64,
     pub free: u64,
     pub total: u64,
-    /// Whether overwriting takes new room, while the old may stay in use.
+    /// Whether overwriting allocates new space while the old space may remain in use.
     pub copies_on_write: bool,
 }
 
-/// Nothing that is written survives a power cut until [`Files::sync`], or for a file's content [`File::sync_data`].
+/// A workload's files. Writes are not durable until [`Files::sync`] returns, or [`File::sync_data`] for a file's
+/// contents.
 pub trait Files: Send + Sync + fmt::Debug + 'static {
-    /// The names of the data, which are the same on every host.
+    /// The names of the data roots, which are the same on every host.
     fn roots(&self) -> &[String];
 
-    /// The time that a file would be stamped with now.
+    /// The timestamp that a file modified now would get.
     fn now(&self) -> i64;
 
     /// The metadata of a place, or `None` if nothing exists there.
     fn about(&self, place: Place<'_>) -> io::Result<Option<About>>;
 
-    /// What a directory holds, in any order. Entries that vanish meanwhile are left out.
+    /// Lists a directory in any order. Entries that disappear during the call are omitted.
     fn list(&self, place: Place<'_>) -> io::Result<Vec<(Vec<u8>, About)>>;
 
     fn link_target(&self, place: Place<'_>) -> io::Result<Vec<u8>>;
 
     fn attributes(&self, place: Place<'_>) -> io::Result<Attributes>;
 
-    /// Opens a regular file for reading, without changing its time of access. It fails for any other kind.
+    /// Opens a regular file for reading without updating its access time. Fails for any other file type.
     fn open(&self, place: Place<'_>) -> io::Result<Box<dyn File>>;
 
-    /// Opens a regular file for reading and writing, and creates it for its owner alone if it is missing.
+    /// Opens a regular file for reading and writing. A missing file is created with access for its owner only.
     fn open_to_write(&self, place: Place<'_>) -> io::Result<Box<dyn File>>;
 
     fn make(&self, place: Place<'_>, new: New<'_>) -> io::Result<()>;
 
-    /// Removes a name or an empty directory.
+    /// Unlinks a file or removes an empty directory.
     fn remove(&self, place: Place<'_>) -> io::Result<()>;
 
-    /// Replaces `to` in one step.
+    /// Renames `from`, replacing `to` atomically.
     fn rename(&self, root: Root, from: &[u8], to: &[u8]) -> io::Result<()>;
 
-    /// Sets the owner, the mode and the time of modification, and replaces the attributes.
+    /// Sets the owner, mode and modification time, and replaces the extended attributes.
     fn describe(&self, place: Place<'_>, about: &About, attributes: &Attributes) -> io::Result<()>;
 
-    /// Fails if a root's file system cannot hold a file with this size, owner and attributes. It changes nothing there.
+    /// Fails if the root's file system cannot store a file with this size, owner and attributes. Does not modify the
+    /// root.
     fn try_describe(&self, _root: Root, _about: &About, _attributes: &Attributes) -> io::Result<()> {
         Ok(())
     }
@@ -132,28 +134,30 @@ pub trait Files: Send + Sync + fmt::Debug + 'static {
         Ok(())
     }
 
-    /// The same for a file that is to be made anew, whatever has its name now.
+    /// Like [`Self::check_allowed`], but for a newly created file, regardless of what is currently at that path.
     #[doc(hidden)]
     fn check_creatable(&self, _place: Place<'_>, _about: &About, _attributes: &Attributes) -> io::Result<()> {
         Ok(())
     }
 
-    /// Fails if the host does not allow the removal of this place with all that it holds. It changes nothing.
+    /// Fails if the host does not allow this place to be removed recursively. It changes nothing.
     #[doc(hidden)]
     fn check_removable(&self, _place: Place<'_>) -> io::Result<()> {
         Ok(())
     }
 
-    /// Puts the names in a directory on the disk.
+    /// Syncs a directory's entries to disk.
     fn sync_directory(&self, place: Place<'_>) -> io::Result<()>;
 
-    /// Puts everything in a root on the disk. It may wait for all that other programs have written to its file system.
+    /// Syncs everything in a root to disk. This may also wait for other programs' writes to the same file system.
     fn sync(&self, root: Root) -> io::Result<()>;
 
     fn space(&self, root: Root) -> io::Result<Space>;
 
-    /// Chooses the disk for about this many bytes of new packs, which [`Self::space`] then reports for [`Root::Own`].
-    /// Returns the directory if it is not the copier's own. The packs keep their places either way.
+    /// Chooses the disk for approximately this many bytes of new packs. [`Self::space`] then reports that disk for
+    /// [`Root::Own`].
+    ///
+    /// Returns the chosen directory unless it is the copier's own. A pack's [`Place`] is the same in either case.
     #[doc(hidden)]
     fn place_packs(&self, _bytes: u64) -> io::Result<Option<String>> {
         Ok(None)
@@ -164,20 +168,20 @@ pub trait Files: Send + Sync + fmt::Debug + 'static {
 pub trait File: Send + Sync {
     fn about(&self) -> io::Result<About>;
 
-    /// Fills the buffer, unless the file ends before. Returns how much it has read.
+    /// Reads until the buffer is full or the file ends, and returns the number of bytes read.
     fn read_at(&self, offset: u64, buffer: &mut [u8]) -> io::Result<usize>;
 
-    /// Where the first data from this offset on is; nothing if only a hole follows.
+    /// Returns the offset of the first data at or after `offset`, or `None` if the rest of the file is a hole.
     fn next_data(&self, offset: u64) -> io::Result<Option<u64>> {
         Ok(Some(offset))
     }
 
     fn write_at(&self, offset: u64, bytes: &[u8]) -> io::Result<()>;
 
-    /// Turns a range into zeros, which take no room where the file system allows that.
+    /// Zeroes a range, and deallocates it if the file system supports that.
     fn punch_hole(&self, offset: u64, length: u64) -> io::Result<()>;
 
-    /// Gives a range its room on the disk, and lengthens the file if that ends before. No byte changes.
+    /// Allocates disk space for a range, extending the file if necessary. Existing contents do not change.
     fn allocate(&self, offset: u64, length: u64) -> io::Result<()> {
         let mut bytes = vec![0; length as usize];
         self.read_at(offset, &mut bytes)?;
@@ -186,7 +190,7 @@ pub trait File: Send + Sync {
 
     fn set_size(&self, size: u64) -> io::Result<()>;
 
-    /// Has the disk begin to write what has changed. It promises nothing, and the next sync reports its failures.
+    /// Starts writing dirty pages to disk. This guarantees nothing, and any errors are reported by the next sync.
     #[doc(hidden)]
     fn begin_write_back(&self) {}
 

@@ -1,4 +1,4 @@
-//! What the files hold, block by block. It only saves reading: a host that loses it reads its files again.
+//! The index of the files' contents, block by block. It is only a cache: a host that loses it rereads its files.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -17,7 +17,7 @@ use crate::{
     work::Disk,
 };
 
-/// The hashes of a file's blocks, without its holes. Most files have one block, and so need no map.
+/// The hashes of a file's blocks, excluding holes. The first is stored inline, because most files have only one block.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct Hashes {
     first: Hash,
@@ -40,7 +40,7 @@ impl Hashes {
     fn cut(&mut self, size: u64) {
         let last = size / BLOCK;
         self.rest.split_off(&last);
-        // Even a hole is sent again, since the spool forgets what it had of this block.
+        // Resend this block even if it is a hole, because the spool discards its earlier version.
         self.set(last, if size.is_multiple_of(BLOCK) { HOLE } else { UNKNOWN });
     }
 
@@ -71,7 +71,7 @@ impl Entry {
     }
 }
 
-/// How many names of a root are no directories, and the size of its files.
+/// The number of non-directory entries in a root, and the total size of its files.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Totals {
     pub(crate) files: u64,
@@ -80,15 +80,15 @@ pub(crate) struct Totals {
 
 #[derive(Debug, Default)]
 pub(crate) struct Index {
-    /// Boxed, since a map that is filled in order leaves half of each node empty.
+    /// Entries are boxed, because a B-tree that is filled in order leaves half of each node empty.
     pub(crate) entries: BTreeMap<Key, Box<Entry>>,
-    /// The epoch in which an owner has trusted the stamps.
+    /// The clock epoch in which an owner trusted the stamps.
     epoch: i64,
-    /// Whether it differs from the stored one.
+    /// Whether this index differs from the stored index.
     pub(crate) is_changed: bool,
 }
 
-/// Removes a key and all below it.
+/// Removes a key and all its descendants.
 pub(crate) fn remove_tree<V>(map: &mut BTreeMap<Key, V>, key: &Key) {
     map.remove(key);
     map.extract_if(key.below(), |_, _| true).for_each(drop);
@@ -99,7 +99,7 @@ impl Index {
         Ok(Self::read(disk, INDEX)?.unwrap_or_default())
     }
 
-    /// Nothing if the file is missing or damaged.
+    /// Reads a stored index. Returns `None` if the file is missing or corrupt.
     pub(crate) fn read(disk: &Disk, place: Place<'_>) -> Result<Option<Self>, Error> {
         let mut index = Self::default();
         let epoch = stored::read_operations(disk, place, &mut |operations| {
@@ -111,7 +111,7 @@ impl Index {
         Ok(epoch.map(|epoch| Self { epoch, is_changed: false, ..index }))
     }
 
-    /// Stores it, if it has changed.
+    /// Stores the index if it has changed.
     pub(crate) fn store(&mut self, disk: &Disk) -> Result<(), Error> {
         if self.is_changed {
             self.write(disk, INDEX, true)?;
@@ -120,7 +120,7 @@ impl Index {
         Ok(())
     }
 
-    /// Stores it as the index of an earlier copy.
+    /// Stores this as the index of an earlier copy.
     pub(crate) fn store_without_stamps(&self, disk: &Disk, place: Place<'_>) -> Result<(), Error> {
         self.write(disk, place, false)
     }
@@ -133,8 +133,8 @@ impl Index {
         output.finish()
     }
 
-    /// Stores a changed index, unless the disk is nearly full. That is no error, because an owner must still be able to
-    /// move its data. Its next copy only has to read more.
+    /// Stores the index if it has changed, unless the disk is nearly full. A full disk is not an error, because an
+    /// owner must still be able to move its data. The next copy just has to read more.
     pub(crate) fn store_if_room(&mut self, disk: &Disk) -> Result<(), Error> {
         if self.is_changed && room::available(disk, Root::Own)? >= self.weight() { self.store(disk) } else { Ok(()) }
     }
@@ -145,7 +145,7 @@ impl Index {
         stored::sync_names(disk)
     }
 
-    /// The operations that make this index from nothing.
+    /// Passes `each` the operations that rebuild this index from scratch.
     pub(crate) fn list(
         &self,
         with_stamps: bool,
@@ -189,7 +189,7 @@ impl Index {
         }
     }
 
-    /// Checks an operation of a peer. Nothing is ever put below anything but a directory of the index.
+    /// Validates an operation from a peer. An entry can only be created under a directory that is in the index.
     pub(crate) fn admit(&self, operation: &Operation, roots: usize) -> Result<(), Error> {
         let key = operation.key();
         if key.root >= roots || !is_plain(&key.path) {
@@ -229,7 +229,8 @@ impl Index {
         }
     }
 
-    /// Shortens the trust in each stamp to the time that `until` returns, where `None` ends it. Records the new epoch.
+    /// Limits the trust in each stamp to the time that `until` returns, or revokes it for `None`. Records the new
+    /// epoch.
     pub(crate) fn trust_only(&mut self, epoch: i64, until: impl Fn(&Seen) -> Option<i64>) {
         for entry in self.entries.values_mut() {
             entry.seen.until = entry.seen.until.min(until(&entry.seen));
@@ -238,16 +239,17 @@ impl Index {
         self.is_changed = true;
     }
 
-    /// Distrusts all stamps if the epoch has changed, as it does when the clock is set or the host reboots. A clock
-    /// that was set back repeats stamps. And `fdatasync` puts a write on the disk without its stamp, so after a power
-    /// cut a file may be newer than its stamp says.
+    /// Distrusts all stamps if the epoch has changed, which happens when the clock is set or the host reboots.
+    ///
+    /// A clock that is set back can produce the same stamp twice. Also, `fdatasync` persists a write without its stamp,
+    /// so after a power failure a file may be newer than its stamp indicates.
     pub(crate) fn follow_clock(&mut self, epoch: i64) {
         if self.epoch.abs_diff(epoch) > CLOCK_STEP_MAX as u64 {
             self.trust_only(epoch, |_| None);
         }
     }
 
-    /// Takes another host's index as its own, and keeps the stamps of the files that both have alike.
+    /// Replaces this index with another host's, keeping the local stamps of files that are identical in both.
     pub(crate) fn adopt(&mut self, mut other: Self) {
         for (key, theirs) in &mut other.entries {
             let ours = self.entries.get(key).filter(|ours| ours.has_same_content(theirs));
@@ -257,7 +259,7 @@ impl Index {
         self.is_changed = true;
     }
 
-    /// A hash of all that each root holds.
+    /// Returns a hash of each root's entire contents.
     pub(crate) fn digests(&self, roots: usize) -> Vec<Hash> {
         let mut hashers = vec![blake3::Hasher::new(); roots];
         let mut bytes = Vec::new();
@@ -294,8 +296,8 @@ impl Index {
         (0..roots).all(|root| self.entries.contains_key(&Key::top(root))) && self.has_no_gaps()
     }
 
-    /// Whether the index has the target of every hard link, and the hash of every block. A pass over running programs
-    /// may leave such gaps.
+    /// Whether the index has the target of every hard link and the hash of every block. A pass that runs while the
+    /// workload is writing may leave such gaps.
     pub(crate) fn has_no_gaps(&self) -> bool {
         self.entries.iter().all(|(key, entry)| match &entry.item.shape {
             Shape::Link { first } => *first < key.path && self.item(&key.with(first)).and_then(Item::size).is_some(),
@@ -303,14 +305,14 @@ impl Index {
         })
     }
 
-    /// The hashes of all blocks, sorted. One may occur several times.
+    /// The hashes of all blocks, sorted and including duplicates.
     pub(crate) fn sorted_hashes(&self) -> Vec<Hash> {
         let mut hashes: Vec<_> = self.hashes().collect();
         hashes.stable_sort();
         hashes
     }
 
-    /// Each hash once, in the order of the files, in which a disk reads them fastest.
+    /// The distinct hashes in file order, which is the fastest order to read from disk.
     pub(crate) fn hashes_in_order(&self) -> Vec<Hash> {
         let mut seen = BTreeSet::new();
         self.hashes().filter(|hash| seen.insert(*hash)).collect()
@@ -324,7 +326,8 @@ impl Index {
         self.entries.values().map(|entry| entry.hashes.count()).sum()
     }
 
-    /// Adds the names that change along with these: the other names of their files, and the directories of all.
+    /// Extends `keys` with the paths that change along with them: other hard links to the same files, and all their
+    /// parent directories.
     pub(crate) fn widen(&self, keys: &mut BTreeSet<Key>) {
         for (key, entry) in &self.entries {
             if let Shape::Link { first } = &entry.item.shape {
@@ -339,7 +342,7 @@ impl Index {
         keys.extend(parents);
     }
 
-    /// About how much memory it takes, which is more than it takes on the disk.
+    /// The approximate memory usage of the index, which is larger than its size on disk.
     pub(crate) fn weight(&self) -> u64 {
         let entries = self.entries.iter().map(|(key, entry)| {
             ENTRY_WEIGHT + (key.path.len() + entry.item.bytes()) as u64 + BLOCK_WEIGHT * entry.hashes.count()
@@ -347,13 +350,13 @@ impl Index {
         entries.sum()
     }
 
-    /// How many names are no directories, and the size of the files.
+    /// The number of non-directory entries, and the total size of the files.
     pub(crate) fn totals(&self) -> (u64, u64) {
         let items = self.entries.values().map(|entry| &entry.item).filter(|item| item.shape != Shape::Directory);
         items.fold((0, 0), |(files, bytes), item| (files + 1, item.size().unwrap_or(0).saturating_add(bytes)))
     }
 
-    /// The same for each root.
+    /// Like [`Self::totals`], but for each root.
     pub(crate) fn totals_of_roots(&self, roots: usize) -> Vec<Totals> {
         let mut totals = vec![Totals::default(); roots];
         for (key, entry) in self.entries.iter().filter(|(_, entry)| entry.item.shape != Shape::Directory) {
@@ -364,7 +367,7 @@ impl Index {
         totals
     }
 
-    /// About how much room a root's blocks take.
+    /// The approximate disk space that a root's blocks use.
     pub(crate) fn stored_bytes(&self, root: usize) -> u64 {
         let entries = self.entries.range(Key::top(root)..Key::top(root + 1));
         entries.map(|(_, entry)| entry.item.size().unwrap_or(0).min(entry.hashes.count() * BLOCK)).sum()

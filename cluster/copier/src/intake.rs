@@ -1,4 +1,4 @@
-//! Takes the operations of one copy on a standby, checks them, and commits them.
+//! Receives, validates and commits the operations of one copy on a standby.
 
 use std::{collections::BTreeSet, mem};
 
@@ -29,23 +29,23 @@ use crate::{
 };
 
 pub(crate) struct Intake {
-    /// The files as they will be.
+    /// The index of the files as they will be after the commit.
     index: Index,
-    /// Writes a first copy. There is no generation to protect then, and so no journal.
+    /// Writes a first copy in place. No journal is needed, because there is no earlier generation to protect.
     writer: Option<Writer>,
     journal: Changes,
-    /// What each root held before the first operation.
+    /// The totals of each root before the first operation.
     old_totals: Vec<Totals>,
-    /// Where the present files have their blocks. A later copy finds that out before its first operation.
+    /// The locations of the blocks in the current files. Computed before the first operation, except for a first copy.
     sources: Option<Sources>,
     room: Room,
-    /// How much applying the journal may add to each root.
+    /// How many bytes applying the journal may add to each root.
     growth: Vec<u64>,
-    /// How much of each root it overwrites.
+    /// How many bytes the journal overwrites in each root.
     overwritten: Vec<u64>,
-    /// The memory that the index and the operations so far may take.
+    /// The estimated memory usage of the index and of the operations received so far.
     weight: u64,
-    /// The roots, owners, sizes in bits and attributes that were found to fit.
+    /// The combinations of root, user, group, bit length of the size, and attributes that are known to be storable.
     tried: BTreeSet<(usize, u32, u32, u32, Attributes)>,
 }
 
@@ -65,11 +65,11 @@ impl Intake {
         }
     }
 
-    /// Prepares for the operations. Returns whether the owner needs a listing of the index, and that listing.
+    /// Prepares to receive operations. Returns whether the owner needs a listing of the index, and that listing.
     pub(crate) fn begin(&mut self, disk: &Disk, mut lists: bool) -> Result<(bool, Vec<Batch>), Error> {
         self.weight = self.index.weight();
         if self.writer.is_some() {
-            // After a power cut, the stamps would not tell which of the writes to come have reached the disk.
+            // After a power failure, the stamps would not show which of the following writes reached the disk.
             self.index.forget_stored(disk)?;
             for key in Walk::all(disk, Motion::Still)?.shared() {
                 self.apply(disk, &Operation::Remove(key), &[], 0)?;
@@ -124,7 +124,8 @@ impl Intake {
                     disk.at("remove", key.place(), |files| files.check_removable(key.place()))?;
                     self.apply(disk, operation, &[], 0)?;
                 }
-                // A cut that shortens nothing would take blocks out of the journal that stay in the index.
+                // Ignore a truncation that has no effect. It would drop blocks from the journal that remain in the
+                // index.
                 Operation::Cut(key, size) if self.index.item(key).and_then(Item::size) <= Some(*size) => {}
                 Operation::Cut(..) => self.apply(disk, operation, &[], 0)?,
             }
@@ -132,9 +133,10 @@ impl Intake {
         Ok(())
     }
 
-    /// Checks that an item can be stored. A failure while the journal is applied would leave neither generation whole.
+    /// Checks in advance that an item can be stored, because a failure while applying the journal would leave neither
+    /// generation intact.
     fn try_item(&mut self, disk: &Disk, key: &Key, item: &Item) -> Result<(), Error> {
-        // The disk still has what the journal is going to remove, so only the index knows which names are new.
+        // The disk still contains what the journal will remove, so only the index knows which paths are new.
         let is_new = self.index.item(key).is_none() && !key.path.is_empty();
         if is_new {
             self.check_creatable(disk, key, item)?;
@@ -153,7 +155,7 @@ impl Intake {
         })
     }
 
-    /// A further name of a file needs the same rights as the file itself.
+    /// Checks that an item may be created. A hard link requires the same permissions as the file that it links to.
     fn check_creatable(&self, disk: &Disk, key: &Key, item: &Item) -> Result<(), Error> {
         let file = match &item.shape {
             Shape::Link { first } => self.index.item(&Key { root: key.root, path: first.clone() }),
@@ -190,14 +192,14 @@ impl Intake {
         let damaged = || Error::of_peer("a block that is damaged");
         let bytes = block.within(bytes).ok_or_else(damaged)?;
         if block.is_borrowed() {
-            // Its bytes are taken later, unless the whole file turns out to be a renamed one.
+            // The contents are read later, unless the whole file turns out to have been renamed.
             if !self.sources.as_ref().is_some_and(|sources| sources.has(block.hash)) {
                 return Err(Error::of_peer("a block without its bytes"));
             }
         } else if !bytes.is_empty() && (hash(bytes) != block.hash || bytes.last() == Some(&0)) {
             return Err(damaged());
         }
-        // A block that was there may have had a hole at its end, unless the file's next block was there too.
+        // An existing block may have ended in a hole, unless the file's next block also exists.
         let has = |number| self.index.entries.get(key).is_some_and(|entry| entry.hashes.get(number) != HOLE);
         let growth = if has(block.number) && has(block.number + 1) { 0 } else { bytes.len() as u64 };
         self.overwritten[key.root] += bytes.len() as u64 - growth;
@@ -210,8 +212,8 @@ impl Intake {
         self.apply(disk, &operation, bytes, growth)
     }
 
-    /// Puts the bytes of the borrowed blocks into the journal. Returns the files that need none, because they are
-    /// renamed.
+    /// Copies the contents of borrowed blocks into the journal. Returns the files that are renamed instead, which need
+    /// no copying.
     fn fill_journal(&mut self, disk: &Disk) -> Result<Vec<Rename>, Error> {
         let Some(sources) = self.sources.take() else { return Ok(Vec::new()) };
         let renames = sources.find_renames(disk, &self.index, self.journal.borrowing_files())?;
@@ -239,7 +241,7 @@ impl Intake {
         writer.apply(disk, operation, bytes)
     }
 
-    /// Does beforehand what would otherwise take time while the workload is stopped for a move.
+    /// Does as much work as possible in advance, to shorten the time that the workload is stopped for a move.
     pub(crate) fn flush(&mut self, disk: &Disk) -> Result<(), Error> {
         if self.writer.is_some() {
             return self.settle_first_copy(disk);
@@ -248,7 +250,7 @@ impl Intake {
         self.journal.store.sync(disk)?;
         self.check_room(disk)?;
         let sources = self.sources.get_or_insert_with(|| Sources::new(&self.index));
-        // Earlier copies never stand in the way of a move.
+        // Ignore errors, because earlier copies must never block a move.
         drop(takeover::complete(disk, sources, |_| true));
         Ok(())
     }
@@ -270,7 +272,7 @@ impl Intake {
         keeping::make_room(disk, &needs)
     }
 
-    /// Writes the journal, and reserves the room that applying it will take.
+    /// Writes the journal, and reserves the disk space needed to apply it.
     fn prepare_journal(&mut self, disk: &Disk, fingerprint: Hash) -> Result<(), Error> {
         let walk = Walk::all(disk, Motion::Still)?;
         if walk.fingerprint() != fingerprint {
@@ -282,11 +284,12 @@ impl Intake {
         self.check_room(disk)?;
         journal::write(disk, mem::take(&mut self.journal), &renames)?;
         reserve(disk)?;
-        // After a power cut, a rename must find the directory of its new name.
+        // The target directory of each rename must still exist after a power failure.
         if renames.is_empty() { Ok(()) } else { disk.sync_all() }
     }
 
-    /// Makes the copy the standby's generation. `states` are the present record and the one that names the copy.
+    /// Commits the copy as the standby's generation. `states` holds the current state and the state that records the
+    /// copy.
     pub(crate) fn commit(
         &mut self,
         disk: &Disk,

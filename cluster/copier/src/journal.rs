@@ -1,4 +1,5 @@
-//! Takes a standby from one generation to the next, so that a power cut leaves it with one of the two.
+//! The write-ahead journal that advances a standby to its next generation. After a power failure, the standby has
+//! either the old generation or the new one.
 
 use postroad_core::collect::Collect as _;
 
@@ -17,7 +18,7 @@ use crate::{
     writer::Writer,
 };
 
-/// Puts the journal on the disk. It counts once the record says so.
+/// Writes the journal to disk. It is not committed until the record is updated.
 pub(crate) fn write(disk: &Disk, mut changes: Changes, renames: &[Rename]) -> Result<(), Error> {
     let mut output = Output::begin(disk, JOURNAL)?;
     output.push(&Part::Start { roots: disk.files.roots().to_vec(), epoch: 0 })?;
@@ -35,20 +36,22 @@ pub(crate) fn write(disk: &Disk, mut changes: Changes, renames: &[Rename]) -> Re
     output.finish()
 }
 
-/// Applies the complete journal. Unless it `is_fresh`, anything may have happened to the files since it was written.
-/// The files that it touches then get no trusted stamps, so the next check reads them.
+/// Applies a complete journal.
+///
+/// Unless `is_fresh` is set, the files may have changed in any way since the journal was written. In that case the
+/// affected files get no trusted stamps, so the next check reads them.
 pub(crate) fn apply(disk: &Disk, state: &mut State, is_fresh: bool) -> Result<(), Error> {
     let names = disk.files.roots();
     state.digests.retain(|name, _| names.contains(name));
     let mut is_whole = true;
     for (root, name) in names.iter().enumerate() {
-        // The journal may have been making a single file anew.
+        // The journal may have been interrupted while recreating a single-file root.
         if state.roots.get(name) == Some(&Identity::File) && disk.about(top(root))?.is_none() {
             roots::claim(disk, root, true)?;
         }
         is_whole &= !state.digests.contains_key(name) || roots::is_recorded(disk, &state.roots, root)?;
     }
-    // A journal that has lain on the disk is read to its end first, so that a damaged one changes no file.
+    // Verify an old journal completely before applying it, so that a corrupt journal changes no files.
     if is_whole && !is_fresh {
         is_whole = is_intact(disk)?;
     }
@@ -77,7 +80,7 @@ pub(crate) fn apply(disk: &Disk, state: &mut State, is_fresh: bool) -> Result<()
         }
     }
     if !is_whole {
-        // The journal or a root is lost. The files are read again, and the next copy mends them.
+        // The journal or a root is lost. Remove the index so that the files are reread and the next copy repairs them.
         stored::remove(disk, stored::INDEX)?;
     }
     state.is_applying = false;
@@ -86,7 +89,7 @@ pub(crate) fn apply(disk: &Disk, state: &mut State, is_fresh: bool) -> Result<()
     clear(disk)
 }
 
-/// Whether the journal has all its operations, and the bytes of all their blocks.
+/// Whether the journal contains all its operations and the contents of all their blocks.
 fn is_intact(disk: &Disk) -> Result<bool, Error> {
     let mut store = Store::default();
     let mut has_blocks = true;
@@ -97,7 +100,7 @@ fn is_intact(disk: &Disk) -> Result<bool, Error> {
     Ok(has_blocks && read.is_some())
 }
 
-/// Gives the renamed files their new names. One whose old name is gone has got its new one before a crash.
+/// Performs the journal's renames. If an old path no longer exists, the file was already renamed before a crash.
 fn rename_files(disk: &Disk) -> Result<(), Error> {
     let renames = stored::read_renames(disk)?;
     for Rename { to, from } in &renames {
@@ -107,12 +110,12 @@ fn rename_files(disk: &Disk) -> Result<(), Error> {
             disk.at("rename", old.place(), |files| files.rename(Root::Data(to.root), from, &to.path))?;
         }
     }
-    // The removal of the old directories must not reach the disk first.
+    // Sync the renames, because the removal of the old directories must not reach the disk before them.
     let roots = renames.iter().map(|rename| rename.to.root).collect_set();
     roots.into_iter().try_for_each(|root| disk.sync(root))
 }
 
-/// Removes a journal or a spool that does not count.
+/// Removes a journal or spool that is no longer needed or was never committed.
 pub(crate) fn clear(disk: &Disk) -> Result<(), Error> {
     [JOURNAL, BLOCKS, NEXT].into_iter().try_for_each(|place| stored::remove(disk, place))
 }

@@ -1,23 +1,30 @@
-//! Copies the files of a running program to another host, as they were at one moment.
+//! Copies the files of a running program to another host as a consistent point-in-time copy.
 //!
 //! The *owner* is the host whose program writes the files, and a *standby* is a host that keeps a copy of them. Each
-//! keeps an *index* of what its files hold. The owner walks its files, and reads those whose metadata does not prove
-//! them unchanged. It then sends *operations* that make the standby's index and files equal to its own.
+//! host keeps an *index* of its files' contents. The owner walks its files, and reads every file whose metadata does
+//! not prove that it is unchanged. It then sends *operations* that make the standby's index and files match its own.
 //!
-//! A *root* is one directory or single file of the data. A file's *stamp* is its inode, size and two times. A
-//! *generation* is a finished copy. A *term* is a number that the cluster raises when the ownership of the data
-//! changes, so that a standby can refuse a former owner. A *move* hands the data to the standby, with a last copy that
-//! is read after the program has stopped.
+//! # Terms
 //!
-//! Start with [`Site`], which is one workload's data on one host. Its methods send and receive copies.
+//! - A *root* is one directory or single file of the data.
+//! - A file's *stamp* consists of its inode number, size, modification time and change time.
+//! - A *generation* is a completed copy.
+//! - A *term* is a fencing token. The cluster increases it when the data's ownership changes, so that a standby can
+//!   reject a former owner.
+//! - A *move* hands the data over to the standby, with a final copy that is taken after the program has stopped.
 //!
-//! - `send`, `passes`, `scan`: the owner's side, which reads the files until they are those of one moment
-//! - `receive`, `intake`, `reserve`, `journal`, `writer`, `recovery`: the standby's side, where a failure or a power cut
-//!   leaves either the old copy or the new one
-//! - `earlier`: the earlier copies that a host keeps; `restore`, `fetch`: how one is written over the owner's files
+//! # Modules
+//!
+//! Start with [`Site`], which represents one workload's data on one host. Its methods send and receive copies.
+//!
+//! - `send`, `passes`, `scan`: the owner's side, which rereads the files until it has a consistent copy
+//! - `receive`, `intake`, `reserve`, `journal`, `writer`, `recovery`: the standby's side, where an error or a power
+//!   failure leaves either the old copy or the new one
+//! - `earlier`: the earlier copies that a host keeps
+//! - `restore`, `fetch`: restoring a copy over the owner's files
 //! - `stage`: a copy on the same host, for a backup
-//! - `operation`, `wire`: what travels between the two
-//! - `record`, `index`: what a host stores beside the data
+//! - `operation`, `wire`: the protocol between the two hosts
+//! - `record`, `index`: the metadata that a host stores next to the data
 //! - [`files`], [`ports`]: the ports for files and threads
 #![doc(hidden)]
 

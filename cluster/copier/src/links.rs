@@ -1,4 +1,4 @@
-//! Finds symbolic links that lead out of their root. A copy has the link, and not what it leads to.
+//! Finds symbolic links that point outside their root. A copy includes such a link, but not its target.
 
 use serde::{Deserialize, Serialize};
 
@@ -7,20 +7,21 @@ use crate::{
     operation::Key,
 };
 
-/// Links into these trees lead to programs, settings or sockets, which every host or image has for itself.
+/// Links into these directories are ignored. They point to programs, settings or sockets that each host or image
+/// provides.
 const SYSTEM_TREES: [&str; 12] =
     ["/bin", "/dev", "/etc", "/lib", "/lib64", "/proc", "/run", "/sbin", "/sys", "/tmp", "/usr", "/var/run"];
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OutwardLink {
-    /// The position of its root.
+    /// The index of the link's root.
     pub root: usize,
-    /// Its path in that root.
+    /// The link's path within that root.
     pub path: String,
     pub target: String,
 }
 
-/// Collects the first such links, and of those with a common directory only a few.
+/// Collects the first outward links found, with only a few for each target directory.
 #[derive(Default)]
 pub(crate) struct OutwardLinks(pub(crate) Vec<OutwardLink>);
 
@@ -31,7 +32,7 @@ impl OutwardLinks {
         }
         let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).chars().take(LINK_TEXT_CHARS_MAX).collect();
         let link = OutwardLink { root: key.root, path: text(&key.path), target: text(target) };
-        // A folder full of links that turn out to be harmless must not hide one that is not.
+        // Limit the links per target directory, so that many harmless links cannot crowd out one that matters.
         let directory = |link: &OutwardLink| link.target.rsplit_once('/').map(|(directory, _)| directory.to_owned());
         let alike = self.0.iter().filter(|known| known.root == link.root && directory(known) == directory(&link));
         if alike.count() < OUTWARD_LINKS_MAX / 8 {

@@ -1,5 +1,5 @@
-//! Deliberate faults, with which tests prove that their checks find them. The switch is per thread, since one thread is
-//! one simulated world.
+//! Injected faults, which tests use to prove that their checks detect bugs. The setting is thread-local, because each
+//! simulation runs on one thread.
 
 use std::cell::Cell;
 
@@ -13,21 +13,21 @@ pub enum CopyFault {
     FreezePerRoot,
     /// Files are hashed without `fdatasync`.
     NoDataSync,
-    /// Writes that are under way are not ended by a first freeze.
+    /// The initial freeze, which waits for in-flight writes, is skipped.
     NoFirstFreeze,
-    /// A stamp counts however young it is.
+    /// A stamp is trusted no matter how recent it is.
     YoungStampTrusted,
-    /// A pass counts although the freeze was broken.
+    /// A pass is accepted even though the workload thawed early.
     EarlyThawIgnored,
     /// A journal is marked as complete and acknowledged before it is on the disk.
     UnsyncedJournal,
-    /// A standby takes a copy of a term that it has refused.
+    /// A standby accepts a copy from a term that it has fenced off.
     OldTermAccepted,
     /// A standby keeps no earlier copy, not even the last one before a deletion.
     NothingKept,
     /// The blocks that an earlier copy is about to lose are not saved.
     BlocksNotSaved,
-    /// A standby does not note that the owner's counter has gone back.
+    /// A standby does not detect that the owner's counter has decreased.
     SetBackUnnoticed,
 }
 

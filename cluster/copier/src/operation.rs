@@ -1,4 +1,5 @@
-//! The steps that turn one state of the files into another. They are sent, and they make up the stored index and journal.
+//! The operations that transform one state of the files into another. They are used on the wire, in the stored index
+//! and in the journal.
 
 use std::{mem, ops::Range};
 
@@ -14,9 +15,9 @@ use crate::{
 
 pub(crate) type Hash = [u8; 16];
 
-/// A block of zeros.
+/// The hash that represents a block of zeros.
 pub(crate) const HOLE: Hash = [0; 16];
-/// A block of which a part was cut off. It equals no other, so it is sent again.
+/// The hash of a partly truncated block. It matches no real hash, so the block is sent again.
 pub(crate) const UNKNOWN: Hash = [0xff; 16];
 
 pub(crate) fn shortened(hash: blake3::Hash) -> Hash {
@@ -27,7 +28,8 @@ pub(crate) fn hash(bytes: &[u8]) -> Hash {
     shortened(blake3::hash(bytes))
 }
 
-/// A block is hashed and sent without the zeros at its end, so a file that grows by zeros keeps its hashes.
+/// Strips a block's trailing zeros. Blocks are hashed and sent this way, so extending a file with zeros does not change
+/// its hashes.
 pub(crate) fn trimmed(mut bytes: &[u8]) -> &[u8] {
     while let Some(rest) = bytes.strip_suffix(&[0; 64]) {
         bytes = rest;
@@ -35,7 +37,7 @@ pub(crate) fn trimmed(mut bytes: &[u8]) -> &[u8] {
     &bytes[..bytes.iter().rposition(|byte| *byte != 0).map_or(0, |last| last + 1)]
 }
 
-/// A name in the data. A directory sorts before what it holds.
+/// A path in the data. A directory sorts before its contents.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) struct Key {
     pub(crate) root: usize,
@@ -67,12 +69,12 @@ impl Key {
         (!self.path.is_empty()).then(|| self.with(&self.path[..slash.unwrap_or(0)]))
     }
 
-    /// Whether this name, or that of a directory above it, meets a condition.
+    /// Whether this path or any of its ancestors matches `condition`.
     pub(crate) fn is_at_or_below(&self, condition: impl Fn(&Self) -> bool) -> bool {
         std::iter::successors(Some(self.clone()), Self::parent).any(|key| condition(&key))
     }
 
-    /// All that a directory holds, at any depth.
+    /// The range of keys that covers all descendants of a directory.
     pub(crate) fn below(&self) -> Range<Self> {
         if self.path.is_empty() {
             return self.with(&[0])..Self::top(self.root + 1);
@@ -97,20 +99,20 @@ pub(crate) enum Shape {
         target: Vec<u8>,
     },
     Fifo,
-    /// A further name of the file whose first name is this.
+    /// An additional hard link to the file whose first path is `first`.
     Link {
         first: Vec<u8>,
     },
 }
 
 impl Shape {
-    /// Whether one can become the other without being removed.
+    /// Whether an entry can change from one shape to the other in place, without being removed.
     pub(crate) fn is_like(&self, other: &Self) -> bool {
         matches!((self, other), (Self::File { .. }, Self::File { .. })) || self == other
     }
 }
 
-/// All that a copy keeps of a name, but for the blocks of a file.
+/// Everything that a copy preserves about an entry, except for a file's blocks.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Item {
     pub(crate) shape: Shape,
@@ -122,12 +124,12 @@ pub(crate) struct Item {
 }
 
 impl Item {
-    /// A link has no metadata but that of its first name.
+    /// Creates a hard link, which has no metadata of its own because it shares the metadata of `first`.
     pub(crate) const fn link(first: Vec<u8>) -> Self {
         Self { shape: Shape::Link { first }, mode: 0, user: 0, group: 0, modified: 0, attributes: Vec::new() }
     }
 
-    /// Nothing unless it is the first name of a regular file.
+    /// The size of a regular file. `None` for other entries, including additional hard links.
     pub(crate) const fn size(&self) -> Option<u64> {
         if let Shape::File { size } = self.shape { Some(size) } else { None }
     }
@@ -136,7 +138,7 @@ impl Item {
         self.attributes.iter().map(|(name, value)| name.len() + value.len() + size_of::<[Vec<u8>; 2]>()).sum()
     }
 
-    /// The size of the parts whose length varies.
+    /// The total size of the variable-length fields.
     pub(crate) fn bytes(&self) -> usize {
         match &self.shape {
             Shape::Symlink { target: path } | Shape::Link { first: path } => path.len() + self.attribute_bytes(),
@@ -154,18 +156,18 @@ impl Item {
         };
         is_shape_valid
             && self.mode <= 0o7777
-            // To `chown`, the highest number means no change.
+            // `chown` interprets the maximum ID as "do not change".
             && self.user.max(self.group) < u32::MAX
             && self.attribute_bytes() <= ATTRIBUTES_BYTES_MAX
             && self.attributes.iter().all(|(name, _)| is_text(name, NAME_BYTES_MAX))
     }
 }
 
-/// The stamp that this host's file had when it was read. It means nothing to another host.
+/// The stamp that a local file had when it was read. It is meaningless on other hosts.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Seen {
     pub(crate) stamp: Stamp,
-    /// Until when the same stamp proves that the file is the same.
+    /// The time until which an unchanged stamp proves that the file is unchanged.
     pub(crate) until: Option<i64>,
 }
 
@@ -179,9 +181,9 @@ impl Seen {
 pub(crate) struct Block {
     pub(crate) number: u64,
     pub(crate) hash: Hash,
-    /// Where its bytes are, in the batch or in the journal.
+    /// The offset of the block's contents in the batch or journal.
     pub(crate) offset: u64,
-    /// It has none if it is a hole, or if the standby's generation has a block with this hash.
+    /// Zero if the block is a hole, or if the standby's generation already has a block with this hash.
     pub(crate) length: u32,
 }
 
@@ -190,7 +192,7 @@ impl Block {
         Self { number, hash, offset: 0, length: 0 }
     }
 
-    /// Whether it stands for bytes that the standby has elsewhere.
+    /// Whether the block refers to contents that the standby already has elsewhere.
     pub(crate) fn is_borrowed(&self) -> bool {
         self.length == 0 && self.hash != HOLE
     }
@@ -202,11 +204,11 @@ impl Block {
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Operation {
-    /// Removes a name and all below it, if it is there.
+    /// Removes a path recursively, if it exists.
     Remove(Key),
-    /// Shortens a file, if it is there and longer.
+    /// Truncates a file, if it exists and is longer than this size.
     Cut(Key, u64),
-    /// Makes a name, or changes one of a like shape. It never shortens a file.
+    /// Creates an entry, or updates an entry of a compatible shape. It never truncates a file.
     Put(Key, Box<Item>, Seen),
     Blocks(Key, Vec<Block>),
 }
@@ -222,7 +224,7 @@ impl Operation {
         key
     }
 
-    /// Whether it stays within its root, and within the bounds of a file.
+    /// Whether the operation stays within its root and within the limits for a file.
     pub(crate) fn is_valid(&self) -> bool {
         let fits = |block: &Block| block.number <= FILE_BYTES_MAX / BLOCK && u64::from(block.length) <= BLOCK;
         let is_bounded = match self {
@@ -236,7 +238,7 @@ impl Operation {
         is_bounded && is_plain(&self.key().path)
     }
 
-    /// About how much memory it adds to an index.
+    /// The approximate memory that the operation adds to an index.
     pub(crate) fn weight(&self) -> u64 {
         match self {
             Self::Remove(key) | Self::Cut(key, _) => ENTRY_WEIGHT + key.path.len() as u64,
@@ -246,7 +248,7 @@ impl Operation {
     }
 }
 
-/// A file that a journal gives another name in the same root. Only the standby finds these, so none is sent.
+/// A rename within one root, recorded in a journal. Renames are never sent, because the standby detects them itself.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Rename {
     pub(crate) to: Key,
@@ -254,7 +256,7 @@ pub(crate) struct Rename {
     pub(crate) from: Vec<u8>,
 }
 
-/// Operations that fit into one frame, and the bytes of their blocks.
+/// Operations that fit into one frame, with the contents of their blocks.
 #[derive(Debug, Default)]
 pub(crate) struct Batch {
     pub(crate) operations: Vec<Operation>,
@@ -266,13 +268,13 @@ pub(crate) struct Batch {
 pub(crate) struct Batches {
     pub(crate) full: Vec<Batch>,
     open: Batch,
-    /// At least the size of the open batch's encoded operations, and of its blocks.
+    /// Upper bounds on the size of the open batch's encoded operations and of its blocks.
     head: usize,
     body: usize,
 }
 
 impl Batches {
-    /// The most that the numbers of an operation and of a block take when they are encoded.
+    /// The maximum encoded size of the numeric fields of an operation and of a block.
     const OPERATION_BYTES: usize = 128;
     const BLOCK_BYTES: usize = 40;
 
@@ -283,7 +285,7 @@ impl Batches {
         self.open.operations.push(operation);
     }
 
-    /// Without bytes the block stays as it is, so it may point into a journal.
+    /// Adds a block. If `bytes` is empty, its offset and length are left unchanged, so it can point into a journal.
     pub(crate) fn push_block(&mut self, key: &Key, mut block: Block, bytes: &[u8]) {
         self.close_if_full();
         if !bytes.is_empty() {

@@ -1,4 +1,4 @@
-//! The passes in which an owner reads its files, until they are those of one moment.
+//! Reads the owner's files in repeated passes until it has a consistent point-in-time copy.
 
 use std::{
     ops::Range,
@@ -28,16 +28,16 @@ use crate::{
     work::{Shared, Work, within},
 };
 
-/// How far a copy has come, in bytes.
+/// The progress of a copy, in bytes.
 #[derive(Debug, Default)]
 pub struct Progress {
-    /// What it has found to read so far.
+    /// The number of bytes to read, as far as is known yet.
     pub total: AtomicU64,
     pub read: AtomicU64,
     pub sent: AtomicU64,
 }
 
-/// A walk, when it began, and how long it took.
+/// A walk with its start time and duration.
 pub(crate) struct TimedWalk {
     pub(crate) walk: Walk,
     pub(crate) began: MonotonicTime,
@@ -52,23 +52,24 @@ impl TimedWalk {
     }
 }
 
-/// What a pass did.
+/// The statistics of one pass.
 #[derive(Default)]
 struct Pass {
-    /// The bytes of the blocks that differed.
+    /// The total size of the blocks that differed.
     differing: u64,
-    /// How long it waited for files to be read.
+    /// The time spent waiting for reads.
     reading: Duration,
     surprises: u64,
 }
 
-/// Where a pass puts its operations.
+/// The destination of a pass's operations.
 #[derive(Clone, Copy)]
 enum Target {
     Wire,
-    /// A block that changes again there is sent only once. When the spool has this size, the pass goes on with the wire.
+    /// Buffer in the spool, so that a block that changes again is sent only once. Switch to the wire when the spool
+    /// reaches this size.
     SpoolUpTo(u64),
-    /// The programs are frozen until then, and must not wait for the network.
+    /// Buffer in the spool, because the workload is frozen until this deadline and must not wait for the network.
     SpoolUntil(MonotonicTime),
 }
 
@@ -79,7 +80,7 @@ pub(crate) struct Passes<'a, 'w> {
     pub(crate) freezer: &'a dyn Freezer,
     pub(crate) max_pause: Duration,
     pub(crate) progress: &'a Progress,
-    /// The standby has no generation.
+    /// Whether the standby has no generation yet.
     pub(crate) is_first: bool,
     pub(crate) is_thorough: bool,
     /// The sorted hashes of the blocks in the standby's generation.
@@ -94,7 +95,7 @@ pub(crate) fn empty_spool() -> Changes {
 }
 
 impl Passes<'_, '_> {
-    /// Sends the files as they are at one moment, and returns that.
+    /// Sends a consistent copy of the files, and returns the point in time that it represents.
     pub(crate) async fn with_freeze(&mut self, walk: TimedWalk) -> Result<MonotonicTime, Error> {
         let moment = match self.approach(walk, false).await? {
             Some(moment) => moment,
@@ -116,7 +117,7 @@ impl Passes<'_, '_> {
         Ok(moment)
     }
 
-    /// Sends the files as the programs leave them when they stop.
+    /// Sends the files as they are after the workload has stopped.
     pub(crate) async fn with_stop(
         &mut self,
         walk: TimedWalk,
@@ -137,8 +138,10 @@ impl Passes<'_, '_> {
         0..self.work.roots().len()
     }
 
-    /// Repeats passes while the programs run, as long as the amount left to read shrinks. If the stamps prove that
-    /// nothing has changed, no freeze is needed, and it returns the moment at which the files matched the index.
+    /// Repeats passes while the workload runs, as long as the amount left to read keeps shrinking.
+    ///
+    /// If the stamps prove that nothing has changed, no freeze is needed, and this returns the time at which the files
+    /// matched the index.
     async fn approach(&mut self, mut walked: TimedWalk, is_move: bool) -> Result<Option<MonotonicTime>, Error> {
         let mut previous = u64::MAX;
         let mut has_waited = false;
@@ -166,7 +169,7 @@ impl Passes<'_, '_> {
             let target = match number {
                 _ if is_move || self.is_first => Target::Wire,
                 0 => Target::SpoolUpTo(SPOOL_MEMORY),
-                // The other half is for the pause.
+                // Leave the other half for the pass during the pause.
                 _ => Target::SpoolUpTo(self.spool_room().await? / 2),
             };
             let pass = self.read(survey, target).await?;
@@ -177,7 +180,7 @@ impl Passes<'_, '_> {
 
             pace = pace.min(pass.reading.as_secs_f64() / cost.max(1) as f64);
             let expected = walked.took + Duration::from_secs_f64(pace * young as f64);
-            // A block that differs is also written, which takes longer than hashing it.
+            // A changed block must also be written, which takes longer than hashing it.
             let rest = cost + 2 * pass.differing;
             if rest <= SMALL_PASS || rest > previous / 4 * 3 || number + 1 >= PASSES_MAX {
                 if is_move || expected <= self.max_pause || (has_waited && expected <= self.max_pause * 2) {
@@ -186,7 +189,7 @@ impl Passes<'_, '_> {
                 if has_waited {
                     return Err(self.too_short(&format!("would take about {:.1} s", expected.as_secs_f64())));
                 }
-                // Files that were written just now may be at rest by then.
+                // Wait once, because recently written files may be idle by then.
                 has_waited = true;
                 let aged = self.work.clock.now().saturating_add(Duration::from_nanos(YOUNG as u64));
                 self.wire.unless_broken(self.work.clock.sleep_until(aged)).await?;
@@ -206,12 +209,13 @@ impl Passes<'_, '_> {
         surveyed.await
     }
 
-    /// Sees to it that every later write changes the stamps that this pass will trust.
+    /// Ensures that any later write will change the stamps that this pass is going to trust.
     async fn earn_trust(&mut self, mut survey: Survey) -> Result<Survey, Error> {
         if !survey.tasks.iter().any(Task::gains_trust) {
             return Ok(survey);
         }
-        // A `write` stamps its file when it begins, and a process freezes only once that has ended.
+        // A `write` updates the stamp when it starts. Freeze briefly to wait for in-flight writes, because a process
+        // only freezes after its `write` has returned.
         if !is_planted(CopyFault::NoFirstFreeze) {
             self.freeze().await?;
             self.thaw().await.map_err(Error::Failed)?;
@@ -239,7 +243,7 @@ impl Passes<'_, '_> {
         ))
     }
 
-    /// Reads the rest while the programs are frozen.
+    /// Reads the remaining changes while the workload is frozen.
     async fn pause(&mut self, roots: Range<usize>) -> Result<MonotonicTime, Error> {
         let clock = self.work.clock;
         let max_pause = self.max_pause;
@@ -261,8 +265,8 @@ impl Passes<'_, '_> {
         }
     }
 
-    /// Reads files that nothing writes to, and returns the fingerprint of their stamps. The files that it reads get no
-    /// trusted stamps, because they are not synced.
+    /// Reads the files while nothing writes to them, and returns the fingerprint of their stamps. The files that it
+    /// reads get no trusted stamps, because they are not synced.
     async fn last_pass(
         &mut self,
         roots: Range<usize>,
@@ -295,7 +299,8 @@ impl Passes<'_, '_> {
             self.progress.read.fetch_add(scan.bytes_done - before, Ordering::Relaxed);
             let bytes: u64 = batches.iter().map(|batch| batch.bytes.len() as u64).sum();
             pass.differing += bytes;
-            // A block that does not fit into the rest of the memory leaves that unused.
+            // Allow for one extra block, because a block that does not fit into the remaining memory leaves that memory
+            // unused.
             let spooled = self.spool.lock().store.end + bytes + BLOCK;
             match target {
                 Target::SpoolUpTo(most) if spooled > most => target = Target::Wire,
@@ -339,7 +344,7 @@ impl Passes<'_, '_> {
         Ok(())
     }
 
-    /// Sends what the spool holds.
+    /// Sends the contents of the spool and empties it.
     async fn drain(&mut self) -> Result<(), Error> {
         if self.spool.lock().is_empty() {
             return Ok(());
@@ -356,7 +361,7 @@ impl Passes<'_, '_> {
     }
 }
 
-/// Waits until the standby has all so far on its disk, which would otherwise happen while the workload is stopped.
+/// Waits until the standby has synced everything sent so far. Otherwise it would sync while the workload is stopped.
 pub(crate) async fn flush(wire: &mut Wire<'_>) -> Result<(), Error> {
     wire.send(Frame::Flush).await?;
     if matches!(wire.receive().await?.0, Frame::Flushed) { Ok(()) } else { Err(out_of_turn()) }

@@ -1,20 +1,20 @@
-//! What the copier needs besides files.
+//! The copier's ports for running blocking work and for freezing the workload.
 
 use std::{fmt, pin::Pin, time::Duration};
 
 pub type Pending<T> = Pin<Box<dyn Future<Output = T> + Send>>;
 
-/// Runs work that blocks.
+/// Runs blocking work.
 pub trait Threads: Send + Sync + fmt::Debug + 'static {
-    /// The work may go on after the future is dropped.
+    /// Runs `work`, which may continue after the returned future is dropped.
     fn run(&self, work: Box<dyn FnOnce() + Send>) -> Pending<()>;
 }
 
-/// Pauses every process that writes the data. Errors are sentences.
+/// Pauses every process that writes the data. Errors are human-readable messages.
 pub trait Freezer: Send + Sync {
-    /// Completes when all are frozen. They thaw by themselves after `at_most`, also if this process dies.
+    /// Completes when all processes are frozen. They thaw automatically after `at_most`, even if this process dies.
     fn freeze(&self, at_most: Duration) -> Pending<Result<(), String>>;
 
-    /// Thaws them, and says for how long they were frozen. It fails unless no process has run since the freeze.
+    /// Thaws the processes, and returns how long they were frozen. Fails if any process may have run since the freeze.
     fn thaw(&self) -> Pending<Result<Duration, String>>;
 }

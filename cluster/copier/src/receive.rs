@@ -20,7 +20,7 @@ use crate::{
     work::{Disk, Shared, Work},
 };
 
-/// Takes the copy that the owner offers, or gives it the one that it asks for.
+/// Receives the copy that the owner offers, or serves the copy that it requests.
 pub(crate) async fn receive(
     work: &Work<'_>,
     wire: &mut Wire<'_>,
@@ -42,7 +42,7 @@ pub(crate) async fn receive(
     if set_back_since.is_some() && set_back_since == keeping.owner_since {
         return Err(set_back());
     }
-    // Each try raises the owner's counter, also one that fails before its commit. So this check comes first.
+    // Check this first, because every attempt increases the owner's counter, even if it fails before the commit.
     if let Some(counter) = counter {
         refuse_set_back(work, state, keeping, counter.saturating_add(1)).await?;
     }
@@ -72,13 +72,13 @@ pub(crate) async fn receive(
     let states = [state.clone(), next];
     let keeping = keeping.clone();
     *state = work.on(&intake, move |intake, disk| intake.commit(disk, states, &commit, fingerprint, &keeping)).await?;
-    // The copy counts even if the owner never hears of it.
+    // The copy is committed even if the owner never receives the acknowledgement.
     drop(wire.send(Frame::Done).await);
     Ok(())
 }
 
-/// Refuses a copy with a counter that its owner has used before, which an owner forgets only if its disk returns to an
-/// earlier state. The standby records that, so that no later counter of this owner passes.
+/// Rejects a copy whose counter the owner has already used. An owner reuses a counter only if its disk was rolled back.
+/// The standby records the rollback, so that it also rejects this owner's later counters.
 async fn refuse_set_back(work: &Work<'_>, state: &State, keeping: &Keeping, counter: u64) -> Result<(), Error> {
     let (Some(owner_since), Some(copy)) = (keeping.owner_since, state.record.copy) else { return Ok(()) };
     let is_used = copy.generation.term >= owner_since && counter <= copy.generation.counter;
@@ -101,7 +101,7 @@ fn check_offer(offer: &Offer, state: &State, roots: &[String], platform: &str) -
     if offer.term < term && !is_planted(CopyFault::OldTermAccepted) {
         return Err(Error::Superseded(term));
     }
-    // Only the log raises the term. A compromised owner could otherwise outbid every promotion.
+    // Only the replicated log may raise the term. Otherwise a compromised owner could override every promotion.
     if offer.term > term {
         return Err(Error::Failed(format!("term {} is not known yet", offer.term)));
     }
@@ -115,7 +115,7 @@ fn check_offer(offer: &Offer, state: &State, roots: &[String], platform: &str) -
     Ok(())
 }
 
-/// Records the roots before anything is written there, so that an unfinished copy is never taken for foreign files.
+/// Records the roots before writing to them, so that an incomplete copy is never mistaken for unrelated files.
 async fn claim_roots(work: &Work<'_>, state: &mut State, offer: &Offer) -> Result<(), Error> {
     let mut next = state.clone();
     let wanted = offer.roots.clone();
@@ -159,7 +159,7 @@ async fn take_operations(
                 wire.send(Frame::Flushed).await?;
             }
             (Frame::Commit(commit), _) => {
-                // A failure to write back is reported only once, so no later sync would tell of it.
+                // A writeback error is reported only once, so a later sync would not detect it.
                 if let Some(syncing) = syncing {
                     syncing.await?;
                 }
@@ -180,7 +180,7 @@ async fn take_operations(
     }
 }
 
-/// The copy as this host records it.
+/// Validates the commit, and returns the copy as this host will record it.
 fn check_commit(
     work: &Work<'_>,
     commit: &Commit,
@@ -193,7 +193,7 @@ fn check_commit(
     if generation.term != offer.term || !(is_later || is_planted(CopyFault::OldTermAccepted)) {
         return Err(Error::of_peer("a generation that is not later than the one here"));
     }
-    // Network delay makes the owner's `age` too small and this host's own measure too large. The larger one counts.
+    // Network delay makes the owner's `age` too small and the local measurement too large. Use the larger value.
     let age = commit.age.max(work.clock.now().duration_since(accepted.saturating_add(commit.after_accept)));
     Ok(Finished { taken: work.clock.wall().before(age), ..commit.finished })
 }

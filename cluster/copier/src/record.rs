@@ -1,12 +1,12 @@
-//! The record file that a host keeps beside the data: its role, its term, and the copy that it has.
+//! The record file that a host keeps next to the data. It holds the host's role, its term and its current copy.
 //!
-//! A copy changes the records of both hosts, in this order:
+//! A copy updates the records of both hosts in this order:
 //!
 //! 1. The owner sends all operations, stores the copy as [`State::offered`], and sends `Commit`.
-//! 2. The standby syncs its journal, reserves the room for it, and saves what earlier copies need. It then stores the
-//!    copy as [`Record::copy`] with [`State::is_applying`] set. From here on the copy survives a power cut. A first
-//!    copy is written in place, and needs no journal.
-//! 3. The standby applies the journal, clears `is_applying`, and answers `Done`.
+//! 2. The standby syncs its journal, reserves disk space for applying it, and saves the blocks that earlier copies
+//!    need. It then stores the copy as [`Record::copy`] with [`State::is_applying`] set. From this point, the copy
+//!    survives a power failure. A first copy is written in place and needs no journal.
+//! 3. The standby applies the journal, clears `is_applying`, and replies with `Done`.
 //! 4. The owner stores the copy as its own [`Record::copy`].
 
 use std::{collections::BTreeMap, time::Duration};
@@ -36,19 +36,19 @@ pub enum Role {
         since: u64,
     },
     Standby,
-    /// It was the owner, and may have writes that no other host has.
+    /// The host is a former owner, and may have writes that no other host has.
     Replaced,
 }
 
-/// What a host stores beside the data.
+/// The metadata that a host stores next to the data.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Record {
-    /// The number of the log entry that added the workload. It distinguishes workloads that have had the same name.
+    /// The index of the log entry that added the workload. This distinguishes workloads that reuse a name.
     pub workload: u64,
-    /// The highest term of ownership that the host knows. The host refuses copies of a lower term.
+    /// The highest ownership term that the host has seen. The host rejects copies from a lower term.
     pub term: u64,
     pub role: Role,
-    /// The copy that a standby has whole, or the last one that an owner has sent.
+    /// A standby's complete copy, or the last copy that an owner sent.
     pub copy: Option<Finished>,
 }
 
@@ -56,22 +56,22 @@ pub struct Record {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Finished {
     pub generation: Generation,
-    /// The moment at which the owner's files were as in this copy, by this host's clock.
+    /// The point in time that this copy represents, by this host's clock.
     pub taken: WallTime,
-    /// The id of the move, if this is the last copy of one.
+    /// The id of the move, if this is the final copy of a move.
     pub ends_move: Option<u64>,
     pub files: u64,
     pub bytes: u64,
-    /// How many bytes were sent for it.
+    /// The number of bytes sent for this copy.
     pub sent: u64,
-    /// The longest time for which the workload was frozen during this copy.
+    /// The longest time that the workload was frozen during this copy.
     pub pause: Duration,
     /// How many files differed unexpectedly when both hosts last hashed everything. They were sent again.
     pub differences: u64,
 }
 
-/// The content of the record file: the [`Record`], and what only the copier needs. The file is replaced atomically, and
-/// that is the commit point of every copy and every change of role.
+/// The contents of the record file: the [`Record`] plus the copier's internal state. The file is replaced atomically,
+/// which is the commit point of every copy and every role change.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct State {
     pub(crate) record: Record,
@@ -79,13 +79,13 @@ pub(crate) struct State {
     pub(crate) roots: Identities,
     /// A hash of each root's content in a standby's copy, or in the copy that an owner has offered.
     pub(crate) digests: BTreeMap<String, Hash>,
-    /// The last copy for which an owner was about to send `Commit`. The standby may have it, even if no answer came.
+    /// The last copy for which an owner was about to send `Commit`. The standby may have it even if it did not reply.
     pub(crate) offered: Option<Finished>,
-    /// The highest counter that this host has given to a generation.
+    /// The highest counter that this host has assigned to a generation.
     pub(crate) counter: u64,
     /// The journal holds all changes that lead to `record.copy`, but may not be applied to the files yet.
     pub(crate) is_applying: bool,
-    /// The files were not those of the copy when they were last checked.
+    /// Whether the files differed from the copy when they were last checked.
     pub(crate) is_damaged: bool,
 }
 
@@ -115,7 +115,7 @@ impl State {
         input.next()?.ok_or_else(damaged).map(Some)
     }
 
-    /// Replaces the record file durably. It blocks.
+    /// Replaces the record file durably. This call blocks.
     pub(crate) fn store(&self, disk: &Disk) -> Result<(), Error> {
         let mut output = Output::begin(disk, RECORD)?;
         output.push(self)?;
@@ -127,21 +127,24 @@ impl State {
         work.run(move |disk| state.store(disk)).await
     }
 
-    /// Applies `change`, and stores the state if it differs. After an error `self` may differ from the file, and must
-    /// be dropped. Every call of a `Site` loads the state anew, so a repeated call stores the change again.
+    /// Applies `change`, and stores the state if it changed.
+    ///
+    /// After an error, `self` may differ from the file and must be dropped. Every `Site` method reloads the state, so a
+    /// retry stores the change again.
     pub(crate) async fn change(&mut self, work: &Work<'_>, change: impl FnOnce(&mut Self)) -> Result<(), Error> {
         let before = self.clone();
         change(self);
         if *self == before { Ok(()) } else { self.store_on_thread(work).await }
     }
 
-    /// Records the hashes of a copy's roots. It forgets all other roots, so the copier leaves their files alone.
+    /// Records the hashes of a copy's roots. All other roots are forgotten, so the copier no longer touches their
+    /// files.
     pub(crate) fn set_digests(&mut self, roots: &[String], digests: &[Hash]) {
         self.digests = roots.iter().cloned().zip(digests.iter().copied()).collect_map();
         self.roots.retain(|name, _| roots.contains(name));
     }
 
-    /// A hash of what a standby's copy holds. Generations of unchanged data have the same.
+    /// A hash of the contents of a standby's copy. Generations with identical data have the same hash.
     pub(crate) fn content(&self) -> Hash {
         let mut bytes = Vec::new();
         for (name, digest) in &self.digests {
@@ -151,7 +154,7 @@ impl State {
         hash(&bytes)
     }
 
-    /// The record as callers get it, in which a damaged copy counts as no copy.
+    /// The record as reported to callers, which omits a damaged copy.
     pub(crate) fn reported_record(&self) -> Record {
         Record { copy: if self.is_damaged { None } else { self.record.copy }, ..self.record.clone() }
     }

@@ -1,4 +1,4 @@
-//! Finishes or takes back what an earlier call has left, after a failure or a power cut.
+//! Crash recovery: completes or rolls back the work that an error or a power failure interrupted.
 
 use crate::{
     earlier::vault::Vault,
@@ -10,13 +10,13 @@ use crate::{
     work::{Disk, Work},
 };
 
-/// The state, once no earlier call is at work any more. What such a call has left unfinished is removed, except for a
+/// Waits for the jobs of earlier calls to finish, and loads the state. Removes their unfinished files, except for a
 /// standby's journal, which [`recover`] needs.
 pub(crate) async fn load(work: &Work<'_>) -> Result<Option<State>, Error> {
     work.idle().await;
     let loaded = work.run(|disk| {
         let Some(state) = State::load(disk)? else { return Ok(None) };
-        // The call that has stored it may have ended before its name was on the disk.
+        // The call that stored the state may have been interrupted before it synced the directory.
         stored::sync_names(disk)?;
         if state.record.role != Role::Standby {
             journal::clear(disk)?;
@@ -29,8 +29,8 @@ pub(crate) async fn load(work: &Work<'_>) -> Result<Option<State>, Error> {
     loaded.await
 }
 
-/// Like [`load`], but also applies a journal that was committed, and takes back the reservations for one that was not.
-/// A call without roots leaves both to a later call.
+/// Like [`load`], but also applies a committed journal, or rolls back the reservations of an uncommitted one. A call
+/// without roots leaves both to a later call.
 pub(crate) async fn recover(work: &Work<'_>) -> Result<Option<State>, Error> {
     let Some(mut state) = load(work).await? else { return Ok(None) };
     if work.roots().is_empty() || state.record.role != Role::Standby {
@@ -51,7 +51,7 @@ pub(crate) async fn recover(work: &Work<'_>) -> Result<Option<State>, Error> {
 fn apply(disk: &Disk, state: &mut State) -> Result<(), Error> {
     let advise = |why: &str| format!("the last copy is not yet applied: {why}. If that lasts, discard it");
     loop {
-        // A failed try may have changed the state in memory only.
+        // Work on a clone, because a failed attempt may change the state in memory without storing it.
         let mut next = state.clone();
         match journal::apply(disk, &mut next, false) {
             Ok(()) => {
@@ -59,17 +59,17 @@ fn apply(disk: &Disk, state: &mut State) -> Result<(), Error> {
                 return Ok(());
             }
             Err(Error::NoRoom(_)) if Vault::load(disk)?.give_up_oldest(disk)? => {}
-            // These will not pass by themselves, so the host must not count as one that has a copy.
+            // These errors are permanent, so the host must not be reported as having a copy.
             Err(Error::NoRoom(why) | Error::Unsound(why)) => return Err(Error::Lost(advise(&why))),
             Err(error) => return Err(error.reworded(advise)),
         }
     }
 }
 
-/// Frees the room of a spool, or of a journal that was not committed.
+/// After a failure, frees the disk space of a spool or an uncommitted journal.
 pub(crate) async fn tidy_after_failure<T>(work: &Work<'_>, result: Result<T, Error>) -> Result<T, Error> {
     if result.is_err() {
-        // The first failure says more, and the next call tries this again.
+        // Ignore errors here. The original error is more useful, and the next call retries the recovery.
         drop(recover(work).await);
     }
     result

@@ -1,8 +1,9 @@
-//! Takes the room that a journal needs before it is committed, in a way that can be taken back.
+//! Reserves the disk space that a journal needs before it is committed, in a way that can be rolled back.
 //!
-//! A journal that fails halfway leaves neither generation until it is finished. So the standby first makes the new
-//! names, lengthens the files and fills the holes that it will write to. That changes no byte of the old generation, and
-//! is where a disk runs out of blocks, inodes or quota. What is left for after the commit overwrites and deletes.
+//! If applying a journal fails halfway, neither generation is intact until the journal is completed. To avoid that, the
+//! standby first creates the new entries, extends the files, and allocates the holes that it will write to. These steps
+//! do not change any byte of the old generation, and they are the ones that can exhaust blocks, inodes or quota. After
+//! the commit, the journal only has to overwrite and delete.
 
 use std::collections::BTreeSet;
 
@@ -23,7 +24,7 @@ use crate::{
 pub(crate) fn reserve(disk: &Disk) -> Result<(), Error> {
     let mut writer = Writer::default();
     let mut guard = ReserveGuard::new(disk)?;
-    // What the journal removes first must stay until the commit, so nothing can be prepared at or below such a name.
+    // Entries that the journal removes must remain until the commit, so nothing can be reserved at or below them.
     let mut removed = BTreeSet::new();
     let read = stored::read_operations(disk, JOURNAL, &mut |operations| {
         for operation in operations {
@@ -57,7 +58,7 @@ pub(crate) fn reserve(disk: &Disk) -> Result<(), Error> {
     read.map(drop).ok_or_else(|| Error::Failed("the journal was damaged on the disk".into()))
 }
 
-/// The offsets and lengths that these blocks write, with neighbours joined.
+/// Returns the offset and length of each range that these blocks write, merging adjacent ranges.
 fn ranges(blocks: &[Block]) -> Vec<(u64, u64)> {
     let mut ranges: Vec<(u64, u64)> = Vec::new();
     for block in blocks.iter().filter(|block| block.length > 0) {
@@ -70,9 +71,9 @@ fn ranges(blocks: &[Block]) -> Vec<(u64, u64)> {
     ranges
 }
 
-/// Stops the reservation when it eats into the part of a disk that is left to other programs.
+/// Aborts the reservation when it starts to use the disk space that is kept free for other programs.
 struct ReserveGuard {
-    /// The roots that had room to spare at the start. On the others, a journal may still overwrite what is there.
+    /// The roots that had space available at the start. On the others, a journal may still overwrite existing data.
     roots: Vec<usize>,
     unchecked: u64,
 }
@@ -98,14 +99,14 @@ impl ReserveGuard {
     }
 }
 
-/// Takes back whatever was prepared for a journal that was not committed. It goes by the stored index, so it changes
-/// nothing after a journal that was applied.
+/// Rolls back the reservations of an uncommitted journal. This restores what the stored index describes, so it has no
+/// effect if the journal was already applied.
 pub(crate) fn take_back(disk: &Disk, state: &State) -> Result<(), Error> {
     let mut index = Index::load(disk)?;
     let names = disk.files.roots();
     let digests = index.digests(names.len());
     let is_recorded = |(name, digest)| state.digests.get(name).is_none_or(|recorded| recorded == digest);
-    // The files of a damaged copy are mended by the next one.
+    // The next copy repairs the files of a damaged copy.
     if state.record.copy.is_none() || !names.iter().zip(&digests).all(is_recorded) {
         return Ok(());
     }
@@ -124,14 +125,15 @@ pub(crate) fn take_back(disk: &Disk, state: &State) -> Result<(), Error> {
             let key = operation.key();
             let about = disk.about(key.place())?;
             let Some(entry) = index.entries.get(key) else {
-                // A power cut or an earlier try may have removed the name, and left its directory with a new time.
+                // A power failure or an earlier attempt may have removed the entry but left its directory with a new
+                // modification time.
                 if !key.path.is_empty() && (about.is_some() || has_parent_changed(disk, &index, key)?) {
                     writer.apply(disk, &Operation::Remove(key.clone()), &[])?;
                 }
                 continue;
             };
             let Some(about) = about else { continue };
-            // A file that could not be opened, such as an immutable one, has kept its stamp and is left alone.
+            // Skip a file whose stamp is unchanged because it could not be opened, such as an immutable file.
             let is_touched = entry.seen.stamp != about.stamp || touched.as_ref() == Some(key);
             if !is_touched || about.kind != Kind::File {
                 continue;
@@ -152,14 +154,14 @@ pub(crate) fn take_back(disk: &Disk, state: &State) -> Result<(), Error> {
     roots.into_iter().try_for_each(|root| disk.sync(root))
 }
 
-/// Whether the directory of a name has another time of modification than the index says.
+/// Whether the modification time of an entry's parent directory differs from the index.
 fn has_parent_changed(disk: &Disk, index: &Index, key: &Key) -> Result<bool, Error> {
     let Some(parent) = key.parent() else { return Ok(false) };
     let Some(item) = index.item(&parent) else { return Ok(false) };
     Ok(disk.about(parent.place())?.is_some_and(|about| about.stamp.modified != item.modified))
 }
 
-/// Turns the pages of a block that have only zeros into holes again.
+/// Turns a block's all-zero pages back into holes.
 fn punch_zeros(file: &dyn File, offset: u64) -> std::io::Result<()> {
     let mut bytes = vec![0; BLOCK as usize];
     let length = file.read_at(offset, &mut bytes)?;

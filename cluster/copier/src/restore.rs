@@ -1,12 +1,12 @@
-//! Writes an earlier moment over a host's files, and keeps the files that it replaces.
+//! Overwrites a host's files with a restore point, and keeps the files that it replaces.
 //!
-//! 1. While the programs run, the present files and the wanted moment are both put into the vault. A backup that was
-//!    downloaded is only indexed, and stays where it is.
-//! 2. Once they have stopped, the files are read again where they may have changed, and listed as a held copy. The same
-//!    catalog marks the files as half restored.
+//! 1. While the workload is running, both the current files and the restore point are saved to the vault. A downloaded
+//!    backup is only indexed, and stays where it is.
+//! 2. After the workload has stopped, files that may have changed are read again, and the current files are listed as a
+//!    held copy. The same catalog write marks the files as half restored.
 //! 3. The differences are written, and the mark is cleared.
 //!
-//! After a crash the mark is still there, and [`undo_restore`] writes the held copy back.
+//! After a crash the mark is still set, and [`undo_restore`] writes the held copy back.
 
 mod rewrite;
 mod standby;
@@ -35,20 +35,21 @@ use crate::{
     work::{Disk, Shared, Work},
 };
 
-/// Where the moment of a restore is.
+/// The location of a restore point.
 pub enum Source<'a> {
     /// Among this host's earlier copies.
     Own { taken: WallTime },
     /// On the standby at the other end of this stream.
     Standby { stream: &'a mut dyn Stream, workload: u64, term: u64, taken: WallTime },
-    /// In these files, whose roots have the same names as the data's. They stay as they are until the restore ends.
+    /// In these files, whose roots have the same names as the data's roots. They must not change until the restore
+    /// ends.
     Files(Arc<dyn Files>),
 }
 
-/// A restore that has changed no file yet. Dropping it gives it up.
+/// A restore that has not changed any files yet. Dropping it aborts the restore.
 ///
-/// The site may send copies until [`Self::fetch`] is called, because a sender does not use the vault. No other
-/// call of the site may run beside a restore.
+/// The site may send copies until [`Self::fetch`] is called, because sending does not use the vault. No other method of
+/// the site may run concurrently with a restore.
 pub struct Restore {
     site: Site,
     vault: Shared<Vault>,
@@ -70,16 +71,16 @@ impl Restore {
         self.vault.lock().may_overflow = true;
     }
 
-    /// Saves the present files while their programs run, so that little is left to read once those have stopped.
+    /// Saves the current files while the workload is running, so that little is left to read after it has stopped.
     pub async fn save_present(&mut self, files: &Arc<dyn Files>) -> Result<(), Error> {
-        // Nothing is frozen or synced here, so only a stamp that is far older than any dirty page proves something.
+        // Nothing is frozen or synced here, so a stamp can be trusted only if it is much older than any dirty page.
         let trusts = |stamp: Stamp, now: i64| (stamp.changed < now.saturating_sub(MOVE_DOUBT)).then_some(i64::MAX);
         let rules = Rules { motion: Motion::Running, doubts_from: i64::MAX, trusts };
         let saved = read(&self.site.work(files), &self.present, rules, Some(&self.vault)).await;
         saved.map(drop)
     }
 
-    /// Gets the wanted moment, and verifies it. Returns the names of the roots that it lacks.
+    /// Fetches and verifies the restore point. Returns the names of the roots that are missing from it.
     pub async fn fetch(&mut self, files: &Arc<dyn Files>, source: Source<'_>) -> Result<Vec<String>, Error> {
         let work = self.site.work(files);
         match source {
@@ -114,7 +115,7 @@ impl Restore {
         verified.await
     }
 
-    /// Checks that the roots have room for what the moment has more than the present files.
+    /// Checks that the roots have enough disk space for the additional data in the restore point.
     pub async fn check_room(&mut self, files: &Arc<dyn Files>) -> Result<(), Error> {
         let wanted = self.wanted.clone();
         let work = self.site.work(files);
@@ -134,7 +135,7 @@ impl Restore {
         checked.await
     }
 
-    /// Writes the moment over files to which nothing else writes, and records `order` as finished.
+    /// Writes the restore point over the files, and records `order` as completed. Nothing else may write to the files.
     pub async fn write(self, files: &Arc<dyn Files>, order: u64) -> Result<(), Error> {
         let work = self.site.work(files);
         let fingerprint = read(&work, &self.present, STILL, Some(&self.vault)).await?;
@@ -164,7 +165,7 @@ impl Restore {
         written.await
     }
 
-    /// Writes the moment into other roots, which are missing or empty.
+    /// Writes the restore point to other roots, which must be missing or empty.
     pub async fn write_elsewhere(self, files: &Arc<dyn Files>) -> Result<(), Error> {
         let work = self.site.work(files);
         let Self { wanted, download, .. } = self;
@@ -192,7 +193,8 @@ fn explain_room(error: Error) -> Error {
     }
 }
 
-/// Brings an index up to the files, and adds the blocks that it reads to a vault. Returns the fingerprint of the stamps.
+/// Updates an index to match the files, and adds the blocks that it reads to `vault`, if given. Returns the fingerprint
+/// of the stamps.
 async fn read(
     work: &Work<'_>,
     index: &Shared<Index>,
@@ -210,7 +212,7 @@ async fn read(
     if let Some(vault) = vault {
         let placed = work.on(vault, move |vault, disk| match rules.motion {
             Motion::Running => vault.expect(disk, bytes),
-            // Most blocks are saved by now. The rest stay on another disk only if the first ones needed it.
+            // Most blocks are already saved. The rest go to another disk only if the earlier blocks had to.
             Motion::Still if vault.overflow.is_some() => vault.expect(disk, u64::MAX),
             Motion::Still => Ok(()),
         });
@@ -233,7 +235,8 @@ async fn read(
     }
 }
 
-/// The blocks that did not fit into the vault. Only compressing all of them shows how much space is missing.
+/// The blocks that did not fit into the vault. They are all compressed anyway, to find out how much more space is
+/// needed.
 #[derive(Default)]
 struct Unsaved {
     hashes: BTreeSet<Hash>,
@@ -264,12 +267,12 @@ impl Unsaved {
     }
 }
 
-/// The roots that an index has.
+/// The roots that exist in an index.
 fn roots_in(index: &Index, disk: &Disk) -> BTreeSet<usize> {
     (0..disk.files.roots().len()).filter(|root| index.item(&Key::top(*root)).is_some()).collect_set()
 }
 
-/// Checks that a moment is whole. Returns the names of the roots that it lacks.
+/// Checks that a restore point's index is complete. Returns the names of the roots that are missing from it.
 fn verify_index(disk: &Disk, wanted: &Index) -> Result<Vec<String>, Error> {
     let roots = roots_in(wanted, disk);
     if roots.is_empty() {
@@ -282,13 +285,13 @@ fn verify_index(disk: &Disk, wanted: &Index) -> Result<Vec<String>, Error> {
     Ok(names.filter(|(root, _)| !roots.contains(root)).map(|(_, name)| name.clone()).collect())
 }
 
-/// Checks that the vault has every block of a moment undamaged.
+/// Checks that the vault has an intact copy of every block of a restore point.
 fn verify_blocks(disk: &Disk, vault: &mut Vault, wanted: &Index) -> Result<(), Error> {
     let mut hashes = wanted.sorted_hashes();
     hashes.dedup();
     for hash in hashes {
         disk.go_on()?;
-        // A block that was added just now was hashed on its way.
+        // A block that was just added has already been verified.
         if !vault.has_just_added(hash) && vault.read(disk, hash)?.is_none() {
             return Err(Error::Unsound("a part of that moment is missing or damaged. Choose another".into()));
         }
@@ -296,7 +299,7 @@ fn verify_blocks(disk: &Disk, vault: &mut Vault, wanted: &Index) -> Result<(), E
     Ok(())
 }
 
-/// Holds the present files as a copy, and marks them as half restored. Returns the moment of that copy.
+/// Lists the current files as a held copy, and marks them as half restored. Returns the timestamp of that copy.
 fn mark_half_restored(
     disk: &Disk,
     vault: &mut Vault,
@@ -304,7 +307,8 @@ fn mark_half_restored(
     roots: &BTreeSet<usize>,
     now: WallTime,
 ) -> Result<WallTime, Error> {
-    // If an earlier restore could not be undone, the present files are a mix, and its copy remains the one to return to.
+    // If an earlier restore could not be undone, the current files are inconsistent. Keep that restore's copy as the
+    // one to roll back to.
     let mut mark = if let Some(mark) = vault.catalog.half_restored.take() {
         mark
     } else {
@@ -324,7 +328,7 @@ fn mark_half_restored(
     Ok(before)
 }
 
-/// Returns to the files from before a restore that was interrupted. It does nothing if none was.
+/// Rolls back an interrupted restore. Does nothing if no restore was interrupted.
 pub async fn undo_restore(site: &mut Site, files: &Arc<dyn Files>) -> Result<(), Error> {
     let work = site.work(files);
     work.idle().await;
@@ -341,7 +345,7 @@ pub async fn undo_restore(site: &mut Site, files: &Arc<dyn Files>) -> Result<(),
         rewrite(disk, Origin::Vault(vault), &mut present.lock(), &mut before, &roots, &shared)?;
 
         vault.catalog.half_restored = None;
-        // A root that is no longer in use was not written back, so the copy stays for its sake.
+        // A root that is no longer in use was not written back, so keep the copy if there is such a root.
         if roots.len() == mark.roots.len() {
             vault.catalog.copies.remove(&mark.before);
         }

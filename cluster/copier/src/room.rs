@@ -1,4 +1,4 @@
-//! Keeps a part of each disk free for the programs that run there.
+//! Checks free disk space, and keeps part of each disk in reserve for other programs.
 
 use std::collections::BTreeMap;
 
@@ -30,12 +30,12 @@ fn missing(space: Space, bytes: u64) -> u64 {
     bytes.saturating_add(reserve(space)).saturating_sub(space.free)
 }
 
-/// What may be written to a root.
+/// The number of bytes that may be written to a root.
 pub(crate) fn available(disk: &Disk, root: Root) -> Result<u64, Error> {
     space(disk, root).map(usable)
 }
 
-/// Whether overwriting a file of this root takes as much room as a new file.
+/// Whether overwriting a file in this root needs as much disk space as writing a new file.
 pub(crate) fn copies_on_write(disk: &Disk, root: usize) -> Result<bool, Error> {
     Ok(space(disk, Root::Data(root))?.copies_on_write)
 }
@@ -49,7 +49,7 @@ fn no_room(disk: &Disk, root: Root, needed: u64, space: Space) -> Error {
     ))
 }
 
-/// Checks that all of these fit at once, since roots may share a disk.
+/// Checks that all needs fit together, because roots may share a disk.
 pub(crate) fn check(disk: &Disk, needs: impl IntoIterator<Item = (Root, u64)>) -> Result<(), Error> {
     let mut by_device = BTreeMap::<u64, u64>::new();
     for (root, bytes) in needs.into_iter().filter(|(_, bytes)| *bytes > 0) {
@@ -63,10 +63,10 @@ pub(crate) fn check(disk: &Disk, needs: impl IntoIterator<Item = (Root, u64)>) -
     Ok(())
 }
 
-/// How many bytes are needed in which root.
+/// The number of bytes needed in each root.
 pub(crate) type Needs = Vec<(Root, u64)>;
 
-/// The needs on the disk of the copier's own directory, and the others.
+/// Splits `needs` into those on the same disk as the copier's directory and those on other disks.
 pub(crate) fn split_by_own_disk(disk: &Disk, needs: &[(Root, u64)]) -> Result<(Needs, Needs), Error> {
     let own_device = space(disk, Root::Own)?.device;
     let mut on_own = Vec::new();
@@ -81,7 +81,7 @@ pub(crate) fn split_by_own_disk(disk: &Disk, needs: &[(Root, u64)]) -> Result<(N
     Ok((on_own, elsewhere))
 }
 
-/// What may still be written before the disk is asked again.
+/// Tracks how much may be written before the free space has to be checked again.
 #[derive(Default)]
 pub(crate) struct Room {
     device: BTreeMap<Root, u64>,

@@ -18,7 +18,7 @@ pub(crate) enum Identity {
         inode: u64,
         born: i64,
     },
-    /// Editors replace a file whenever they save it, so any file is the same one.
+    /// Any file at this path matches, because editors replace a file whenever they save it.
     File,
 }
 
@@ -49,7 +49,7 @@ pub(crate) fn missing(name: &str) -> Error {
     Error::Lost(format!("{name} is missing"))
 }
 
-/// Whether a root is there, and is the recorded one.
+/// Whether a root exists and matches its recorded identity.
 pub(crate) fn is_recorded(disk: &Disk, known: &Identities, root: usize) -> Result<bool, Error> {
     let Some(identity) = known.get(&disk.files.roots()[root]) else { return Ok(false) };
     Ok(disk.about(top(root))?.is_some_and(|about| identity.is_of(&about)))
@@ -66,7 +66,7 @@ pub(crate) fn check(disk: &Disk, known: &Identities) -> Result<(), Error> {
     Ok(())
 }
 
-/// Checks an owner's roots, and adds the new ones. A new one may be missing, since the next start makes it.
+/// Checks an owner's roots, and records the new ones. A new root may be missing, because the next start creates it.
 pub(crate) fn own(disk: &Disk, mut known: Identities) -> Result<Identities, Error> {
     check(disk, &known)?;
     for (root, name) in disk.files.roots().iter().enumerate() {
@@ -75,14 +75,14 @@ pub(crate) fn own(disk: &Disk, mut known: Identities) -> Result<Identities, Erro
         {
             let unfit = || Error::Unsound(format!("{name} is neither a directory nor a regular file"));
             known.insert(name.clone(), Identity::of(&about).ok_or_else(unfit)?);
-            // After a power cut, the record must not name a root that never reached the disk.
+            // Sync first, so that after a power failure the record cannot refer to a root that never reached the disk.
             disk.sync(root)?;
         }
     }
     Ok(known)
 }
 
-/// The same, where no root may be missing.
+/// Like [`own`], but fails if any root is missing.
 pub(crate) fn own_all(disk: &Disk, known: Identities) -> Result<Identities, Error> {
     let known = own(disk, known)?;
     match disk.files.roots().iter().find(|name| !known.contains_key(*name)) {
@@ -91,7 +91,7 @@ pub(crate) fn own_all(disk: &Disk, known: Identities) -> Result<Identities, Erro
     }
 }
 
-/// Whether nothing would be lost. A new file system has an empty `lost+found`.
+/// Whether a path is missing or empty. The empty `lost+found` directory of a new file system is ignored.
 fn is_vacant(disk: &Disk, key: &Key) -> Result<bool, Error> {
     let Some(about) = disk.about(key.place())? else { return Ok(true) };
     if about.kind != Kind::Directory {
@@ -108,7 +108,7 @@ pub(crate) fn is_empty(disk: &Disk, root: usize) -> Result<bool, Error> {
     is_vacant(disk, &Key::top(root))
 }
 
-/// The roots of a standby that are not the recorded ones. It fails if one of those has files.
+/// Returns a standby's roots that do not match a recorded identity. Fails if any of them contains files.
 pub(crate) fn vacant(disk: &Disk, known: &Identities) -> Result<Vec<usize>, Error> {
     let mut vacant = Vec::new();
     for (root, name) in disk.files.roots().iter().enumerate() {
@@ -125,7 +125,7 @@ pub(crate) fn vacant(disk: &Disk, known: &Identities) -> Result<Vec<usize>, Erro
     Ok(vacant)
 }
 
-/// Makes a vacant root ready for a copy. It stays vacant, so a crash before it is recorded does no harm.
+/// Prepares a vacant root for a copy. The root stays vacant, so a crash before it is recorded is harmless.
 pub(crate) fn claim(disk: &Disk, root: usize, is_file: bool) -> Result<Identity, Error> {
     let place = top(root);
     let kind = if is_file { Kind::File } else { Kind::Directory };
@@ -142,7 +142,7 @@ pub(crate) fn claim(disk: &Disk, root: usize, is_file: bool) -> Result<Identity,
     disk.about(place)?.as_ref().and_then(Identity::of).ok_or_else(|| missing(&disk.name(place)))
 }
 
-/// Empties the roots that are the recorded ones. They stay, since they may be mount points.
+/// Empties the recorded roots. The roots themselves are kept, because they may be mount points.
 pub(crate) fn empty(disk: &Disk, known: &Identities) -> Result<(), Error> {
     for (root, name) in disk.files.roots().iter().enumerate() {
         if !is_recorded(disk, known, root)? {
@@ -150,7 +150,7 @@ pub(crate) fn empty(disk: &Disk, known: &Identities) -> Result<(), Error> {
         }
         let place = top(root);
         if known.get(name) == Some(&Identity::File) {
-            // Its other names keep their content.
+            // Unlink the file first, so that its other hard links keep their contents.
             if disk.about(place)?.is_some_and(|about| about.links > 1) {
                 disk.at("remove", place, |files| files.remove(place))?;
             }

@@ -1,4 +1,4 @@
-//! Reads the files whose stamps prove nothing, and brings the index up to them.
+//! Reads the files whose stamps do not prove that they are unchanged, and updates the index.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -21,8 +21,8 @@ use crate::{
     work::{Disk, Shared, Work},
 };
 
-/// Until when a stamp that was read at `now` proves that its file is unchanged; `None` if the stamp is too young. A
-/// stamp from the future is trusted until the clock comes near it.
+/// Returns the time until which a stamp read at `now` proves that its file is unchanged, or `None` if the stamp is too
+/// recent. A stamp in the future is trusted until the clock approaches it.
 pub(crate) fn aged(stamp: Stamp, now: i64) -> Option<i64> {
     if stamp.changed < now.saturating_sub(YOUNG) || is_planted(CopyFault::YoungStampTrusted) {
         return Some(i64::MAX);
@@ -34,9 +34,10 @@ pub(crate) fn aged(stamp: Stamp, now: i64) -> Option<i64> {
 #[derive(Clone, Copy)]
 pub(crate) struct Rules {
     pub(crate) motion: Motion,
-    /// Files that have changed since this time are read, whatever the index says.
+    /// Files that have changed since this time are read even if the index trusts their stamps.
     pub(crate) doubts_from: i64,
-    /// Until when it trusts the stamp of a file that it reads, given the time of the walk.
+    /// Given a stamp and the time of the walk, returns the time until which the pass trusts the stamp of a file it
+    /// reads.
     pub(crate) trusts: fn(Stamp, i64) -> Option<i64>,
 }
 
@@ -44,7 +45,7 @@ pub(crate) struct Rules {
 #[derive(Clone)]
 pub(crate) struct Task {
     pub(crate) found: Arc<Found>,
-    /// The numbers of its blocks. All but the last `JOB_BYTES` were holes.
+    /// The range of block numbers. Everything before the last `JOB_BYTES` was a hole when the file was surveyed.
     blocks: Range<u64>,
     is_last: bool,
     was_trusted: bool,
@@ -57,7 +58,7 @@ impl Task {
         end.saturating_sub(self.blocks.start * BLOCK).min(JOB_BYTES)
     }
 
-    /// How long it takes, as the bytes that could be hashed in that time.
+    /// The time that the task takes, expressed as the number of bytes that could be hashed in that time.
     pub(crate) fn cost(&self) -> u64 {
         OPEN_COST + self.bytes()
     }
@@ -66,7 +67,7 @@ impl Task {
         self.until.is_none()
     }
 
-    /// Whether the file's stamp is about to be trusted for its content.
+    /// Whether this task makes a file's stamp trusted as proof of its contents.
     pub(crate) fn gains_trust(&self) -> bool {
         self.until.is_some() && !self.was_trusted && self.found.size().is_some()
     }
@@ -95,13 +96,13 @@ fn parts(disk: &Disk, found: &Found) -> io::Result<Vec<Range<u64>>> {
     }
 }
 
-/// What a pass has to do.
+/// The work that a pass has to do.
 pub(crate) struct Survey {
-    /// What has gone or shrunk. The index has it already.
+    /// The removals and truncations, which have already been applied to the index.
     losses: Vec<Batch>,
     pub(crate) tasks: VecDeque<Task>,
     motion: Motion,
-    /// Whether the stamps prove that the index holds the files as they were when the walk began.
+    /// Whether the stamps prove that the index matches the files as they were at the start of the walk.
     pub(crate) is_unchanged: bool,
 }
 
@@ -141,7 +142,7 @@ impl Survey {
         Ok(Self { losses, tasks, motion: rules.motion, is_unchanged })
     }
 
-    /// Writes back the files whose stamps will be trusted, so that the next store through `mmap` changes those.
+    /// Syncs the files whose stamps will be trusted, so that the next store through `mmap` changes their stamps.
     pub(crate) fn write_back(&mut self, disk: &Disk) -> Result<(), Error> {
         let mut by_root = BTreeMap::<usize, Vec<&mut Task>>::new();
         // Only the last part of a file sets its stamp.
@@ -169,7 +170,7 @@ impl Survey {
     }
 }
 
-/// What the index has and the files no longer have.
+/// Returns the removals and truncations for data that is in the index but no longer in the files.
 fn losses(index: &Index, walk: &Walk) -> Vec<Batch> {
     let mut batches = Batches::default();
     let mut found = walk.found.iter().peekable();
@@ -199,7 +200,7 @@ fn losses(index: &Index, walk: &Walk) -> Vec<Batch> {
     batches.finish()
 }
 
-/// A task, and what the index has of its file.
+/// A task, with the indexed metadata and hashes of its file.
 struct Job {
     task: Task,
     item: Option<Item>,
@@ -209,7 +210,7 @@ struct Job {
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Outcome {
     Read,
-    /// It differs although its stamp was trusted.
+    /// The file changed although its stamp was trusted.
     Surprising,
     Gone,
 }
@@ -227,7 +228,7 @@ impl Reader<'_> {
         let disk = self.disk;
         let found = &job.task.found;
         let Some((item, file)) = found.unless_gone(disk, motion, describe(disk, found))? else {
-            // The walk may have found files in it, which need a directory in the index.
+            // The walk may have found files in this directory, and they need a parent in the index.
             if found.about.kind == Kind::Directory && job.item.is_none() {
                 self.put(&found.key, Item { shape: Shape::Directory, ..Item::link(Vec::new()) });
             }
@@ -256,7 +257,7 @@ impl Reader<'_> {
         self.batches.push(Operation::Put(key.clone(), Box::new(item), Seen::default()));
     }
 
-    /// Collects the blocks that differ from the old ones, and says whether there were any.
+    /// Collects the blocks that differ from `old`, and returns whether there were any.
     fn compare(&mut self, task: &Task, file: &dyn File, mut old: BTreeMap<u64, Hash>) -> io::Result<bool> {
         let key = &task.found.key;
         let size = task.found.about.stamp.size;
@@ -276,7 +277,8 @@ impl Reader<'_> {
             if !may_be_hole {
                 taken += bytes.len() as u64;
                 if taken > JOB_BYTES {
-                    // The holes of this part were filled meanwhile, and would take any amount of memory.
+                    // The holes in this part have been filled since the survey, so reading on could use unbounded
+                    // memory.
                     return Err(io::ErrorKind::WouldBlock.into());
                 }
                 let hash = hash(bytes);
@@ -295,7 +297,7 @@ impl Reader<'_> {
     }
 }
 
-/// The item of a name, and the open file if it has blocks.
+/// Reads an entry's metadata, and opens the file if it has blocks.
 pub(crate) fn describe(disk: &Disk, found: &Found) -> io::Result<(Item, Option<Box<dyn File>>)> {
     if let Some(first) = &found.first {
         return Ok((Item::link(first.clone()), None));
@@ -310,7 +312,7 @@ pub(crate) fn describe(disk: &Disk, found: &Found) -> io::Result<(Item, Option<B
         Kind::Fifo => Shape::Fifo,
         Kind::Socket | Kind::Device | Kind::Mount => return Err(io::ErrorKind::Unsupported.into()),
     };
-    // A directory above may have been exchanged, which changes no stamp below it.
+    // Check the identity again, because replacing a parent directory does not change any stamp below it.
     let file = match about.kind {
         Kind::File => Some(open(disk, found)?),
         _ if disk.files.about(place)?.is_some_and(|now| found.is(&now)) => None,
@@ -323,21 +325,21 @@ pub(crate) fn describe(disk: &Disk, found: &Found) -> io::Result<(Item, Option<B
     Ok((Item { shape, mode, user, group, modified, attributes }, file))
 }
 
-/// What a job has read.
+/// The result of a job.
 struct Read {
     batches: Vec<Batch>,
     outcomes: Vec<(Task, Outcome)>,
 }
 
-/// Does the tasks of a survey on several threads, and gives their operations in order.
+/// Runs a survey's tasks on several threads, and yields their operations in order.
 pub(crate) struct Scan<'a> {
     work: &'a Work<'a>,
     index: &'a Shared<Index>,
     survey: Survey,
-    /// Sorted hashes of blocks whose bytes nobody needs.
+    /// The sorted hashes of the blocks whose contents the receiver does not need.
     known: Arc<Vec<Hash>>,
     jobs: VecDeque<Pending<Result<Read, Error>>>,
-    /// What has happened to the earlier parts of the present file.
+    /// The outcomes of the earlier parts of the current file.
     has_gone: bool,
     has_surprised: bool,
     /// How many files differed although their stamps were trusted.
@@ -359,7 +361,7 @@ impl<'a> Scan<'a> {
         Self { work, index, survey, known, jobs, has_gone, has_surprised, surprises: 0, bytes_done: 0, cost_done: 0 }
     }
 
-    /// The next operations, which the index has already; nothing at the end.
+    /// Returns the next operations, which have already been applied to the index, or `None` at the end.
     pub(crate) async fn next(&mut self) -> Result<Option<Vec<Batch>>, Error> {
         self.start_jobs();
         if !self.survey.losses.is_empty() {

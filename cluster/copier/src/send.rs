@@ -21,7 +21,7 @@ use crate::{
 
 pub struct Sending {
     pub term: u64,
-    /// The architecture and the mapping of users, which must be the receiver's too.
+    /// The architecture and user ID mapping, which must match the receiver's.
     pub platform: String,
     pub freezer: Arc<dyn Freezer>,
     pub max_pause: Duration,
@@ -31,17 +31,18 @@ pub struct Sending {
     pub progress: Arc<Progress>,
 }
 
-/// How the last pass gets files that stand still.
+/// How writes are stopped for the last pass.
 pub enum Ending {
     Freeze,
-    /// `stopped` is first polled when the rest no longer shrinks. It completes once no process runs or can start.
+    /// `stopped` is first polled when the remaining data stops shrinking. It completes when no process is running or
+    /// can start.
     Move {
         id: u64,
         stopped: Pending<Result<(), String>>,
     },
 }
 
-/// Sends a copy, which is then the record's. Returns the index, which the standby has too.
+/// Sends a copy and sets it in `state`. Returns the index, which now matches the standby's.
 pub(crate) async fn send(
     work: &Work<'_>,
     wire: &mut Wire<'_>,
@@ -62,13 +63,13 @@ pub(crate) async fn send(
     wire.send(Frame::Offer(Offer { workload: state.record.workload, term, platform, roots, digests, is_thorough }))
         .await?;
 
-    // The standby checks its files meanwhile.
+    // Walk the files while the standby checks its own.
     let mut walked = TimedWalk::of(work, 0..count, Motion::Running).await?;
     let Frame::Accept(accept) = wire.receive().await?.0 else { return Err(out_of_turn()) };
     let accepted = clock.now();
     if accept.lists {
         let most = weight.max(walked.walk.weight()).min(INDEX_WEIGHT_MAX) * 2 + LISTING_WEIGHT_SPARE;
-        // What the standby has is the base of this copy. The listing's paths are never opened here.
+        // Use the standby's index as the base for this copy. The paths in its listing are never opened on this host.
         let theirs = receive_listing(work, wire, most).await?;
         let adopted = work.on(&index, |index, _| {
             index.adopt(theirs);
@@ -76,8 +77,8 @@ pub(crate) async fn send(
         });
         adopted.await?;
     }
-    // At its first flush, the standby completes its earlier copies. Between two passes of a move, that would leave more
-    // to send after the stop.
+    // The standby completes its earlier copies on the first flush. Flush now, because that delay between two passes of
+    // a move would leave more to send after the stop.
     if matches!(ending, Ending::Move { .. }) && !accept.is_first {
         flush(wire).await?;
     }
@@ -85,7 +86,7 @@ pub(crate) async fn send(
         walked = TimedWalk::of(work, 0..count, Motion::Running).await?;
     }
 
-    // The standby finds these blocks by itself, so a file that was renamed or copied is not sent again.
+    // The standby can find these blocks locally, so renamed or duplicated files are not sent again.
     let known =
         if accept.is_first { Vec::new() } else { work.on(&index, |index, _| Ok(index.sorted_hashes())).await? };
     let mut passes = Passes {
@@ -133,8 +134,8 @@ pub(crate) async fn send(
         pause,
         differences: if is_thorough { surprises.saturating_add(accept.differences) } else { earlier_differences },
     };
-    // Once `Commit` is sent, the standby may have this generation. So record first that its number is used, and that it
-    // may have ended a move.
+    // Once `Commit` is sent, the standby may have this generation. Record first that its counter is used, and that it
+    // may have completed a move.
     state.offered = Some(finished);
     state.counter = finished.generation.counter;
     state.set_digests(work.roots(), &digests);
@@ -148,7 +149,7 @@ pub(crate) async fn send(
     Ok(index)
 }
 
-/// Reads the index that the standby lists, which may weigh `most`.
+/// Receives the standby's index. Fails if its estimated memory usage exceeds `most`.
 pub(crate) async fn receive_listing(work: &Work<'_>, wire: &mut Wire<'_>, most: u64) -> Result<Index, Error> {
     let mut theirs = Index::default();
     let mut weight = 0;

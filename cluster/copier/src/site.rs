@@ -1,4 +1,4 @@
-//! The data of one workload on one host, and the calls that change what the host has recorded about it.
+//! [`Site`] manages one workload's data on one host, and makes all changes to the host's record of that data.
 
 use std::sync::Arc;
 
@@ -29,8 +29,10 @@ use crate::{
     work::{Work, run_alone},
 };
 
-/// Only one may exist for a workload, and its calls do not overlap. Any of them may be dropped, or cut by a power
-/// failure. The next call then first waits for the work that was left on a thread, and applies a complete journal.
+/// One workload's data on one host.
+///
+/// There must be only one site per workload, and its calls must not overlap. Any call may be cancelled, or interrupted
+/// by a power failure. The next call then waits for any jobs that are still running, and applies a complete journal.
 #[derive(Debug)]
 pub struct Site {
     threads: Arc<dyn Threads>,
@@ -45,18 +47,18 @@ impl Site {
         Self { threads, clock, busy: Arc::default(), keeping: Keeping::default(), outward_links: Vec::new() }
     }
 
-    /// Says which earlier copies are kept from now on, and which owner sends.
+    /// Sets the retention of earlier copies and the expected owner for subsequent calls.
     pub fn set_keeping(&mut self, keeping: Keeping) {
         self.keeping = keeping;
     }
 
-    /// Some of the symbolic links that led out of their roots in the last copy that was sent.
+    /// A sample of the symbolic links that pointed outside their roots in the last copy that was sent.
     #[must_use]
     pub fn outward_links(&self) -> &[OutwardLink] {
         &self.outward_links
     }
 
-    /// A site on the same threads. Each of the two waits for the work that the other has left there.
+    /// Creates a second site on the same threads. Each site waits for the jobs that the other has left running.
     pub(crate) fn share(&self) -> Self {
         Self { busy: Arc::clone(&self.busy), ..Self::new(Arc::clone(&self.threads), Arc::clone(&self.clock)) }
     }
@@ -65,12 +67,13 @@ impl Site {
         Work::new(files, &*self.threads, &*self.clock, Arc::clone(&self.busy))
     }
 
-    /// What the host has recorded. It needs no data, so `files` may have no roots.
+    /// Returns the host's record. This does not need the data, so `files` may have no roots.
     pub async fn record(&mut self, files: &Arc<dyn Files>) -> Result<Option<Record>, Error> {
         Ok(recover(&self.work(files)).await?.as_ref().map(State::reported_record))
     }
 
-    /// What can be restored from this host. It needs no data, so `files` may have no roots.
+    /// Returns the copies that can be restored from this host. This does not need the data, so `files` may have no
+    /// roots.
     pub async fn kept(&mut self, files: &Arc<dyn Files>) -> Result<Kept, Error> {
         let work = self.work(files);
         work.idle().await;
@@ -78,7 +81,7 @@ impl Site {
         work.run(|disk| keeping::kept(disk, State::load(disk).ok().flatten().as_ref())).await
     }
 
-    /// Deletes the held copies of these moments, and the earlier copies that are outdated. It needs no data.
+    /// Deletes the held copies in `released` and the expired earlier copies. This does not need the data.
     pub async fn tidy(&mut self, files: &Arc<dyn Files>, released: Vec<WallTime>) -> Result<(), Error> {
         let work = self.work(files);
         work.idle().await;
@@ -87,7 +90,7 @@ impl Site {
         work.run(move |disk| keeping::tidy(disk, State::load(disk)?.as_ref(), &released, &ages, now)).await
     }
 
-    /// Checks that a standby's files are its generation, before and after another program reads them.
+    /// Checks that a standby's files match its generation. Call this before and after another program reads them.
     pub async fn check_files(&mut self, files: &Arc<dyn Files>) -> Result<CheckedCopy, Error> {
         let work = self.work(files);
         let mut state = recover(&work).await?.ok_or_else(unrecorded)?;
@@ -100,7 +103,7 @@ impl Site {
         Ok(CheckedCopy { copy: state.reported_record().copy.ok_or_else(lacking)?, fingerprint })
     }
 
-    /// Gives the record of a removed workload to the one that was added in its place and goes on with its data.
+    /// Transfers the record of a removed workload to the workload that replaces it and takes over its data.
     pub async fn pass_on(&mut self, files: &Arc<dyn Files>, removed: u64, added: u64) -> Result<(), Error> {
         let work = self.work(files);
         let Some(mut state) = load(&work).await?.filter(|state| state.record.workload == removed) else {
@@ -109,7 +112,7 @@ impl Site {
         state.change(&work, |state| state.record.workload = added).await
     }
 
-    /// Records that the host owns whatever the roots hold. It fails if one is missing.
+    /// Records this host as the owner of whatever the roots contain. Fails if a root is missing.
     pub async fn found(&mut self, files: &Arc<dyn Files>, workload: u64, since: u64) -> Result<Record, Error> {
         let work = self.work(files);
         let mut next = State::new(workload, since, Role::Owner { since });
@@ -137,12 +140,12 @@ impl Site {
         founded.await
     }
 
-    /// Makes a standby the owner, if it has this generation whole and untouched.
+    /// Makes a standby the owner, provided that it has a complete and unmodified copy of generation `of`.
     pub async fn take_over(&mut self, files: &Arc<dyn Files>, of: Generation, since: u64) -> Result<Record, Error> {
         self.become_owner(files, of, since, false).await
     }
 
-    /// The same, although the generation lacks roots that were added after it. Those must be empty or missing.
+    /// Like [`Self::take_over`], but allows roots that were added after the generation. They must be empty or missing.
     pub async fn take_over_incomplete(
         &mut self,
         files: &Arc<dyn Files>,
@@ -172,7 +175,8 @@ impl Site {
             return Err(Error::Lost("this host does not have the copy that it is to start from".into()));
         }
         if may_lack_roots {
-            // An unfinished copy may have recorded such a root. Without that record, the inspection refuses any file.
+            // An incomplete copy may have recorded such a root. Forget it, so that the inspection rejects any file
+            // there.
             state.roots.retain(|name, _| state.digests.contains_key(name));
         } else if let Some(name) = work.roots().iter().find(|name| !state.digests.contains_key(*name)) {
             return Err(Error::Lost(format!("{name} was added after the last copy")));
@@ -192,11 +196,11 @@ impl Site {
         let wall = work.clock.wall();
         let taken = work.on(&index, move |index, disk| {
             takeover::prepare(disk, index, wall)?;
-            // The mark would otherwise hold a copy for no reason when this host is a standby again.
+            // Clear the rollback mark, or this host would needlessly hold a copy when it becomes a standby again.
             if Catalog::load(disk).is_ok_and(|catalog| catalog.set_back_since.is_some()) {
                 drop(keeping::note_set_back(disk, None));
             }
-            // Programs will write here, so the stamps must meet an owner's rules.
+            // The workload will write here, so apply an owner's rules for trusting stamps.
             index.trust_only(epoch, |seen| aged(seen.stamp, now));
             index.forget_stored(disk)?;
             index.store_if_room(disk)?;
@@ -207,14 +211,16 @@ impl Site {
         taken.await
     }
 
-    /// Checks that an owner's roots are those that it has recorded. It records new roots, and a higher term.
+    /// Checks that an owner's roots match its record. Also records new roots and a higher term.
     pub async fn confirm(&mut self, files: &Arc<dyn Files>, term: u64) -> Result<Record, Error> {
         let work = self.work(files);
         confirmed(&work, owner(&work, term).await?, term).await
     }
 
-    /// Makes the host a standby that refuses lower terms, and checks that its copy is whole and untouched. Roots that it
-    /// has not recorded must be empty or missing. An owner becomes one only if it has sent `moved` as a move's last copy.
+    /// Makes the host a standby that rejects lower terms, and checks that its copy is complete and unmodified.
+    ///
+    /// Unrecorded roots must be empty or missing. An owner can become a standby only if it sent `moved` as the final
+    /// copy of a move.
     pub async fn stand_by(
         &mut self,
         files: &Arc<dyn Files>,
@@ -254,7 +260,7 @@ impl Site {
                 state.record.role = Role::Standby;
                 state.record.copy = Some(last);
                 state.offered = None;
-                // The last writes may not be on the disk yet, so the copy counts only once it is checked.
+                // The last writes may not be on disk yet, so the copy is not valid until it has been checked.
                 state.is_damaged = true;
                 state.store_on_thread(&work).await?;
             }
@@ -270,7 +276,7 @@ impl Site {
         Ok(state.reported_record())
     }
 
-    /// Records that an owner was replaced. Its data stays untouched.
+    /// Records that an owner was replaced. Its data is not modified.
     pub async fn step_down(&mut self, files: &Arc<dyn Files>, term: u64) -> Result<Record, Error> {
         let work = self.work(files);
         let mut state = load(&work).await?.ok_or_else(unrecorded)?;
@@ -295,13 +301,13 @@ impl Site {
             let mut next = State::new(state.record.workload, state.record.term, state.record.role);
             next.roots = state.roots;
             next.counter = state.counter;
-            // Half of a copy must never count as one.
+            // Store the record first, so that a partly deleted copy is never considered valid.
             next.store(disk)?;
             stored::remove(disk, INDEX)?;
             journal::clear(disk)?;
             Vault::delete(disk)?;
             roots::empty(disk, &next.roots)?;
-            // Whatever is put there from now on is somebody else's.
+            // Forget the roots, because any files created there from now on belong to somebody else.
             next.roots.retain(|name, _| !disk.files.roots().contains(name));
             next.record.role = Role::Standby;
             next.store(disk)?;
@@ -310,7 +316,7 @@ impl Site {
         discarded.await
     }
 
-    /// Sends a copy. It succeeds when the standby has it on its disk.
+    /// Sends a copy. Succeeds once the standby has stored it durably.
     pub async fn send(
         &mut self,
         files: &Arc<dyn Files>,
@@ -350,7 +356,7 @@ impl Site {
         Ok(state.reported_record())
     }
 
-    /// Takes a copy as a standby. The caller has checked that the peer is the owner.
+    /// Receives a copy as a standby. The caller must have verified that the peer is the owner.
     pub async fn receive(
         &mut self,
         files: &Arc<dyn Files>,
@@ -377,7 +383,8 @@ impl Site {
     }
 }
 
-/// Fails with `Lost` where [`Site::confirm`] would. It only reads, and so may run beside any call of a [`Site`].
+/// Fails with `Lost` whenever [`Site::confirm`] would. This is read-only, so it may run concurrently with any call of a
+/// [`Site`].
 pub async fn check_roots(files: &Arc<dyn Files>, threads: &dyn Threads) -> Result<(), Error> {
     let checked = run_alone(files, threads, |disk| match State::load(disk)? {
         Some(state) if matches!(state.record.role, Role::Owner { .. }) => roots::check(disk, &state.roots),
@@ -387,8 +394,8 @@ pub async fn check_roots(files: &Arc<dyn Files>, threads: &dyn Threads) -> Resul
     checked.await
 }
 
-/// Fails with `Lost` if a root of a standby's copy is missing, was replaced or was emptied. It only reads a little, and
-/// so may run often and beside any call of a [`Site`].
+/// Fails with `Lost` if a root of a standby's copy is missing, or was replaced or emptied. This is cheap and read-only,
+/// so it may run often and concurrently with any call of a [`Site`].
 pub async fn check_copy(files: &Arc<dyn Files>, threads: &dyn Threads) -> Result<(), Error> {
     let checked = run_alone(files, threads, |disk| {
         let Some(state) = State::load(disk)? else { return Ok(()) };
@@ -419,7 +426,7 @@ fn find_outward_links(index: &Index) -> Vec<OutwardLink> {
     links.0
 }
 
-/// The standby must never get files that are a mix of two moments.
+/// Fails if a restore was interrupted, because the standby must never receive a mix of old and restored files.
 async fn refuse_half_restored(work: &Work<'_>) -> Result<(), Error> {
     if work.run(Catalog::load).await?.half_restored.is_some() {
         return Err(Error::Failed("an interrupted restore is not undone yet".into()));

@@ -1,4 +1,4 @@
-//! Finds blocks and whole files in the generation that a standby has, so that they need not travel or be written again.
+//! Finds blocks and whole files in a standby's current generation, so that they need not be sent or written again.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,12 +13,12 @@ use crate::{
     work::Disk,
 };
 
-/// Where the present generation has each block.
+/// The location of each block in the current generation.
 #[derive(Default)]
 pub(crate) struct Sources {
-    /// Sorted, each with the number of its blocks.
+    /// The sorted keys, each with its block count.
     keys: Vec<(Key, u64)>,
-    /// Sorted by hash, each with the position of its key and its number.
+    /// Each block's hash, its file's index in `keys`, and its block number, sorted by hash.
     blocks: Vec<(Hash, usize, u64)>,
 }
 
@@ -45,21 +45,22 @@ impl Sources {
         disk.at("read", place, |files| files.open(place)?.read_at(number * BLOCK, &mut bytes))?;
         bytes.truncate(trimmed(&bytes).len());
         if hash(&bytes) != wanted {
-            // Without the index, the next copy begins by reading every file.
+            // Remove the index, so that the next copy rereads every file.
             stored::remove(disk, INDEX)?;
             return Err(Error::Failed(format!("{} is damaged, and the next copy mends it", disk.name(place))));
         }
         Ok(bytes)
     }
 
-    /// Finds, for these files of the next generation, the present files that have the same content and are going away.
+    /// Detects renames by matching `files` in the next generation to current files that have the same contents and are
+    /// being removed.
     ///
-    /// A rename can be repeated after a crash only if its old name stays free and its new name was free. So the files of
-    /// two folders that swap their names are written again.
+    /// A rename can be replayed after a crash only if its old path stays unused and its new path was unused. If two
+    /// directories swap names, their files are therefore written again.
     pub(crate) fn find_renames(&self, disk: &Disk, next: &Index, files: Vec<Key>) -> Result<Vec<Rename>, Error> {
         let mut renames = Vec::new();
         let mut taken = BTreeSet::new();
-        // Equal files would make the search quadratic, if it began at the first occurrence of their block each time.
+        // Resume each search where the last one stopped. Otherwise many identical files would make this quadratic.
         let mut first_open = BTreeMap::<Hash, usize>::new();
         for to in files {
             disk.go_on()?;
@@ -91,7 +92,7 @@ impl Sources {
         Ok(renames)
     }
 
-    /// Whether a present file has this content, and no other name that would share later writes.
+    /// Whether a current file has the wanted contents, and no other hard link that would see later writes.
     fn has_content(&self, disk: &Disk, at: usize, wanted: &Entry) -> Result<bool, Error> {
         let (key, count) = &self.keys[at];
         let Shape::File { size } = wanted.item.shape else { return Ok(false) };

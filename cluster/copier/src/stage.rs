@@ -1,4 +1,4 @@
-//! Makes a copy on the same host, which a backup can read while the programs go on writing.
+//! Makes a staging copy on the same host, which a backup can read while the workload keeps writing.
 
 use std::{sync::Arc, time::Duration};
 
@@ -13,10 +13,10 @@ use crate::{
     site::Site,
 };
 
-/// Any workload and term will do, since both records are thrown away.
+/// The workload id and the term. Any value works, because both records are discarded.
 const FIRST: u64 = 1;
 
-/// The two ends of a copy on one host. Each has an empty directory of the copier, and `stage` has no files yet.
+/// The source and destination of a local copy. Each needs an empty copier directory, and `stage` must have no files.
 pub struct Staging {
     pub data: Arc<dyn Files>,
     pub stage: Arc<dyn Files>,
@@ -24,7 +24,7 @@ pub struct Staging {
     pub max_pause: Duration,
 }
 
-/// Copies the data as it is at one moment, and returns that moment.
+/// Makes a consistent copy of the data, and returns the point in time that it represents.
 pub async fn stage(staging: Staging, threads: Arc<dyn Threads>, clock: Arc<dyn Clock>) -> Result<WallTime, Error> {
     let Staging { data, stage, freezer, max_pause } = staging;
     let mut sender = Site::new(Arc::clone(&threads), Arc::clone(&clock));
@@ -44,7 +44,7 @@ pub async fn stage(staging: Staging, threads: Arc<dyn Threads>, clock: Arc<dyn C
     let (mut near, mut far) = tokio::io::duplex(BODY_BYTES_MAX);
     let (sent, received) =
         tokio::join!(biased; sender.send(&data, &mut near, sending), receiver.receive(&stage, &mut far, ""));
-    // The sender has heard of the receiver's failure, in words that speak of another host.
+    // The sender also reports the receiver's error, but with a prefix that refers to another host.
     drop(received);
     let sent = sent.map_err(|error| error.reworded(|why| why.trim_start_matches("on the standby, ").to_owned()));
     sent?.copy.map(|copy| copy.taken).ok_or_else(|| Error::Failed("the copy was not recorded".into()))

@@ -1,4 +1,4 @@
-//! Finds out what a standby's files hold, and whether they are still its copy.
+//! Inspects a standby's files, and checks that they still match its copy.
 
 use std::sync::Arc;
 
@@ -13,7 +13,8 @@ use crate::{
     work::{Disk, Shared, Work},
 };
 
-/// A standby's generation, as it was found in its files. Two are equal if nothing has touched the files in between.
+/// A standby's generation, verified against its files. Two values are equal if nothing touched the files between the
+/// two checks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct CheckedCopy {
     pub copy: Finished,
@@ -21,7 +22,7 @@ pub struct CheckedCopy {
 }
 
 pub(crate) struct Inspected {
-    /// What the files hold now.
+    /// The index of the current files.
     pub(crate) index: Shared<Index>,
     pub(crate) digests: Vec<Hash>,
     pub(crate) fingerprint: Hash,
@@ -34,7 +35,7 @@ pub(crate) async fn inspect(work: &Work<'_>, state: &mut State, is_thorough: boo
     let index = Shared::<Index>::default();
     let known = state.roots.clone();
     let doubts_from = if is_thorough { i64::MIN } else { i64::MAX };
-    // No program runs here, so a stamp need not be old.
+    // No workload runs on a standby, so even a recent stamp can be trusted.
     let rules = Rules { motion: Motion::Still, doubts_from, trusts: |_, _| Some(i64::MAX) };
     let surveyed = work.on(&index, move |index, disk| {
         let vacant = roots::vacant(disk, &known)?;
@@ -51,7 +52,8 @@ pub(crate) async fn inspect(work: &Work<'_>, state: &mut State, is_thorough: boo
     drop(scan);
     let digests = work.on(&index, move |index, disk| {
         if !is_unchanged {
-            // What was read may be in memory only, and the index must not outlive it.
+            // Sync first, because the data that was read may only be in the page cache and the index must not outlive
+            // it.
             (0..disk.files.roots().len()).filter(|root| !vacant.contains(root)).try_for_each(|root| disk.sync(root))?;
             index.store_if_room(disk)?;
         }
@@ -64,7 +66,8 @@ pub(crate) async fn inspect(work: &Work<'_>, state: &mut State, is_thorough: boo
     Ok(Inspected { index, digests, fingerprint, surprises })
 }
 
-/// The digest of a root that has no blocks. It tells a root that is empty in the copy from one that was emptied.
+/// Returns the digest of a root that has no blocks. This distinguishes a root that is empty in the copy from a root
+/// that was emptied later.
 pub(crate) fn digest_of_empty_root(disk: &Disk, root: usize) -> Result<Hash, Error> {
     let mut index = Index::default();
     for found in Walk::of(disk, root..root + 1, Motion::Still)?.found {

@@ -1,4 +1,4 @@
-//! The copier's own files. Each is a row of checked messages, and is replaced in one step.
+//! Reads and writes the copier's own files. Each is a sequence of checksummed messages, and is replaced atomically.
 
 use postroad_core::codec::{self, Message, WireError};
 use serde::{Deserialize, Serialize};
@@ -11,7 +11,7 @@ use crate::{
     work::Disk,
 };
 
-/// The first byte of every message that is stored or sent. Another shape of any of them needs another number.
+/// The first byte of every stored or sent message. Changing the encoding of any message requires a new number.
 pub(crate) const FORMAT: u8 = 1;
 
 pub(crate) const RECORD: Place<'static> = own(b"record");
@@ -20,11 +20,11 @@ pub(crate) const INDEX: Place<'static> = own(b"index");
 pub(crate) const JOURNAL: Place<'static> = own(b"journal");
 /// The blocks of a standby's journal, or an owner's spool.
 pub(crate) const BLOCKS: Place<'static> = own(b"blocks");
-/// What will replace one of the others.
+/// The temporary file that is renamed to replace one of the other files.
 pub(crate) const NEXT: Place<'static> = own(b"next");
-/// The list of the earlier copies.
+/// The catalog of earlier copies.
 pub(crate) const CATALOG: Place<'static> = own(b"earlier");
-/// What a host remembers about its earlier copies in addition to the catalog.
+/// Metadata about the earlier copies that is not part of the catalog.
 pub(crate) const NOTES: Place<'static> = own(b"earlier.notes");
 pub(crate) const DIRECTORY: Place<'static> = own(b"");
 
@@ -32,7 +32,7 @@ pub(crate) const fn own(path: &[u8]) -> Place<'_> {
     Place { root: Root::Own, path }
 }
 
-/// A message's length and hash stand before it.
+/// The size of the length and hash that precede each message.
 const PREFIX: usize = 4 + size_of::<Hash>();
 
 /// A message of the index or of the journal.
@@ -44,7 +44,7 @@ pub(crate) enum Part {
     },
     Operations(Vec<Operation>),
     End,
-    /// In a journal, these come before all operations. A release that lacks them takes the journal for damaged.
+    /// In a journal, renames come before all operations. A release without this variant treats the journal as corrupt.
     Renames(Vec<Rename>),
 }
 
@@ -63,7 +63,7 @@ impl Message for Part {
     const TAG: Option<u8> = Some(FORMAT);
 }
 
-/// An encoded message as it is stored, behind its length and hash.
+/// Prefixes an encoded message with its length and hash, which is how it is stored.
 pub fn with_prefix(body: &[u8]) -> Vec<u8> {
     [&(body.len() as u32).to_le_bytes()[..], &hash(body), body].concat()
 }
@@ -102,7 +102,7 @@ impl<'a> Output<'a> {
         self.rename()
     }
 
-    /// Gives the file its name, whether or not its content is on the disk.
+    /// Renames the file into place without syncing its contents.
     pub(crate) fn rename(self) -> Result<(), Error> {
         self.disk.go_on()?;
         self.disk.at("replace", self.place, |files| files.rename(Root::Own, NEXT.path, self.place.path))?;
@@ -125,7 +125,7 @@ impl<'a> Input<'a> {
         Ok(Some(Self { disk, place, file: disk.at("read", place, |files| files.open(place))?, offset: 0 }))
     }
 
-    /// Nothing if the file is damaged here.
+    /// Reads the next message. Returns `None` if the file is corrupt at this position.
     pub(crate) fn next<M: Message>(&mut self) -> Result<Option<M>, Error> {
         self.disk.go_on()?;
         let Some(prefix) = self.take(PREFIX)? else { return Ok(None) };
@@ -151,8 +151,8 @@ impl<'a> Input<'a> {
     }
 }
 
-/// Reads the operations of an index or a journal, for the roots that the host has now. Returns the epoch of its
-/// start, and nothing if the file is missing or damaged.
+/// Reads the operations of an index or a journal, limited to the host's current roots. Returns the epoch from its
+/// header, or `None` if the file is missing or corrupt.
 pub(crate) fn read_operations(
     disk: &Disk,
     place: Place<'_>,
@@ -163,7 +163,7 @@ pub(crate) fn read_operations(
     let numbers = present_numbers(disk, &roots);
     loop {
         match input.next::<Part>()? {
-            // A journal is carried out on the files, so a right hash is not enough.
+            // A journal is applied to the files, so validate its contents as well as its checksum.
             Some(part) if place.path == JOURNAL.path && !part.is_valid() => return Ok(None),
             Some(Part::Operations(mut operations)) => {
                 operations.retain_mut(|operation| {
@@ -179,12 +179,12 @@ pub(crate) fn read_operations(
     }
 }
 
-/// For each of these roots, its position among those that the host has now.
+/// Maps each of `roots` to its index among the host's current roots.
 fn present_numbers(disk: &Disk, roots: &[String]) -> Vec<Option<usize>> {
     roots.iter().map(|name| disk.files.roots().iter().position(|root| root == name)).collect()
 }
 
-/// The renames of the journal, in the roots that the host has now.
+/// Reads the journal's renames, limited to the host's current roots.
 pub(crate) fn read_renames(disk: &Disk) -> Result<Vec<Rename>, Error> {
     let mut all = Vec::new();
     let Some(mut input) = Input::open(disk, JOURNAL)? else { return Ok(all) };
@@ -201,8 +201,8 @@ pub(crate) fn read_renames(disk: &Disk) -> Result<Vec<Rename>, Error> {
     Ok(all)
 }
 
-/// The hashes that an index has in the roots whose names meet a condition, in the order of its files. Nothing if the
-/// file is missing or damaged. This takes far less memory than the whole index.
+/// Reads an index's hashes in file order, for the roots that match `is_wanted`. Returns `None` if the file is missing
+/// or corrupt. This uses far less memory than loading the whole index.
 pub(crate) fn read_hashes(
     disk: &Disk,
     place: Place<'_>,

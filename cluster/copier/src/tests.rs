@@ -24,7 +24,7 @@ use crate::{
     wire::{Accept, Commit, Fetch, Frame, Offer, refuse},
 };
 
-/// What this release writes, in the form of the file.
+/// The bytes that this release writes, in the format of the fixture file.
 #[derive(Default)]
 struct Lines(String);
 
@@ -194,7 +194,7 @@ fn earlier_copies_renames_and_restores_keep_their_bytes() {
     lines.add("frame.want", &Frame::Want(vec![[9; 16]]));
     lines.add("frame.counter", &Frame::Counter(300));
 
-    // A catalog names the generations that its copies depend on by this hash.
+    // A catalog uses this hash to identify the generations that its copies depend on.
     let mut state = State::new(3, 7, Role::Standby);
     state.digests.insert("/srv/a".into(), [9; 16]);
     lines.add_bytes("content", &state.content());

@@ -1,4 +1,4 @@
-//! Reads the stamps of all files.
+//! Walks the roots and reads the stamp of every file.
 
 use std::{collections::BTreeMap, io, ops::Range, sync::Arc};
 
@@ -15,7 +15,7 @@ use crate::{
 /// Whether programs may be changing the files.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Motion {
-    /// What vanishes is left to a later pass.
+    /// The workload is running. A file that disappears is left to a later pass.
     Running,
     Still,
 }
@@ -24,12 +24,12 @@ pub(crate) enum Motion {
 pub(crate) struct Found {
     pub(crate) key: Key,
     pub(crate) about: About,
-    /// The path of its first name, if it is a further name of a file.
+    /// The first path of the same file, if this entry is an additional hard link.
     pub(crate) first: Option<Vec<u8>>,
 }
 
 impl Found {
-    /// Nothing unless it is the first name of a regular file.
+    /// The size of a regular file. `None` for other entries, including additional hard links.
     pub(crate) fn size(&self) -> Option<u64> {
         (self.about.kind == Kind::File && self.first.is_none()).then_some(self.about.stamp.size)
     }
@@ -38,7 +38,8 @@ impl Found {
         (about.kind, about.stamp.inode, about.born) == (self.about.kind, self.about.stamp.inode, self.about.born)
     }
 
-    /// Nothing if a running program has taken the file away meanwhile.
+    /// Converts the result of a read, returning `None` if a running program has removed or changed the file since the
+    /// walk.
     pub(crate) fn unless_gone<T>(&self, disk: &Disk, motion: Motion, read: io::Result<T>) -> Result<Option<T>, Error> {
         let error = match read {
             Ok(value) => return Ok(Some(value)),
@@ -58,11 +59,11 @@ impl Found {
 }
 
 pub(crate) struct Walk {
-    /// Sorted by key. A root that is missing has no entry. Each is allocated by itself and passes on to its tasks, so the
-    /// index grows into the memory of those that are done.
+    /// The entries, sorted by key. A missing root has no entry. Each entry is allocated separately and moves into its
+    /// tasks, so that the growing index can reuse the memory of finished entries.
     pub(crate) found: Vec<Arc<Found>>,
     pub(crate) roots: Range<usize>,
-    /// The time of stamps before the first was read.
+    /// The file system time before the first stamp was read.
     pub(crate) now: i64,
 }
 
@@ -114,7 +115,7 @@ impl Walk {
         Ok(Self { found, roots, now })
     }
 
-    /// The names of the files that also have a name outside their root, as in a backup made of hard links.
+    /// The paths of the files that have a hard link outside their root, for example in a backup made of hard links.
     pub(crate) fn shared(&self) -> Vec<Key> {
         let linked = self.found.iter().filter(|one| one.about.kind == Kind::File && one.about.links > 1);
         let inode = |one: &Found| (one.key.root, one.about.stamp.inode);
@@ -125,7 +126,7 @@ impl Walk {
         linked.filter(|one| names[&inode(one)] < one.about.links).map(|one| one.key.clone()).collect()
     }
 
-    /// A hash of all stamps, which tells whether anything has changed between two walks.
+    /// A hash of all stamps, used to detect changes between two walks.
     pub(crate) fn fingerprint(&self) -> Hash {
         let mut hasher = blake3::Hasher::new();
         for Found { key, about: About { stamp, .. }, .. } in self.found.iter().map(Arc::as_ref) {
@@ -136,7 +137,7 @@ impl Walk {
         shortened(hasher.finalize())
     }
 
-    /// The most that an index of these files would weigh, apart from their attributes.
+    /// An upper bound on the memory that an index of these files would use, excluding extended attributes.
     pub(crate) fn weight(&self) -> u64 {
         let blocks = |one: &Found| one.size().unwrap_or(0).div_ceil(BLOCK);
         let weights =

@@ -1,4 +1,5 @@
-//! The frames between an owner and a standby. Both directions move while a host works on its files.
+//! The wire protocol between an owner and a standby. Frames keep flowing in both directions while a host works on its
+//! files.
 
 use std::{convert::Infallible, future, io, time::Duration};
 
@@ -28,14 +29,15 @@ pub trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
 
 impl<T: AsyncRead + AsyncWrite + Send + Unpin> Stream for T {}
 
-/// The owner offers, and the standby accepts and perhaps lists. Then the owner sends operations, and commits.
+/// A protocol message. The owner offers a copy, and the standby accepts it and may send its index. The owner then sends
+/// operations and commits.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) enum Frame {
     Alive,
     Refusal(Error),
     Offer(Offer),
     Accept(Accept),
-    /// The only frame with a body, which holds the bytes of its blocks.
+    /// The only frame with a body, which holds the contents of its blocks.
     Operations(Vec<Operation>),
     Listed,
     /// How many bytes a first copy will have in each root.
@@ -45,11 +47,11 @@ pub(crate) enum Frame {
     Flushed,
     Commit(Commit),
     Done,
-    /// In place of an offer, the owner asks for a copy. Only a cluster of format level 4 restores.
+    /// Sent instead of an offer, to request a copy for a restore. This requires format level 4.
     Fetch(Fetch),
-    /// The blocks of that copy which the owner lacks.
+    /// The blocks of the requested copy that the owner does not have.
     Want(Vec<Hash>),
-    /// From format level 4, this comes before an offer: the highest counter that the owner has used.
+    /// The highest counter that the owner has used. From format level 4, this is sent before an offer.
     Counter(u64),
 }
 
@@ -65,7 +67,7 @@ pub(crate) struct Offer {
     pub(crate) platform: String,
     /// The name of each root, and whether it is a single file.
     pub(crate) roots: Vec<(String, bool)>,
-    /// What the owner believes that the standby has.
+    /// The digests that the owner expects the standby's roots to have.
     pub(crate) digests: Vec<Hash>,
     pub(crate) is_thorough: bool,
 }
@@ -80,9 +82,9 @@ pub(crate) struct Fetch {
 
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Accept {
-    /// The standby has no generation, and writes straight into its files.
+    /// Whether the standby has no generation yet, and therefore writes directly to its files.
     pub(crate) is_first: bool,
-    /// It has something else than the owner believes, and lists that now.
+    /// Whether the standby sends its index next, because its files differ from what the owner expects.
     pub(crate) lists: bool,
     pub(crate) differences: u64,
 }
@@ -91,12 +93,13 @@ pub(crate) struct Accept {
 pub(crate) struct Commit {
     pub(crate) finished: Finished,
     pub(crate) digests: Vec<Hash>,
-    /// The copy's moment was this long ago, and this long after the standby accepted. The hosts' clocks may differ.
+    /// The age of the copy, and how long after the standby's acceptance it was taken. Both are relative, because the
+    /// hosts' clocks may differ.
     pub(crate) age: Duration,
     pub(crate) after_accept: Duration,
 }
 
-/// A frame's bytes: the lengths of both parts with its head, and its body.
+/// An encoded frame. The first field holds the two lengths and the head, and the second holds the body.
 struct Encoded(Vec<u8>, Vec<u8>);
 
 impl Encoded {
@@ -113,15 +116,15 @@ impl Encoded {
     }
 }
 
-/// Tells a sender why this host takes no copy, in place of [`Site::receive`](crate::Site::receive).
+/// Rejects a copy and sends the reason to the sender. Call this instead of [`Site::receive`](crate::Site::receive).
 pub async fn refuse(stream: &mut (dyn Stream + '_), why: &Error) {
-    // A sender that no longer listens needs no reason.
+    // Ignore a write error, because it means that the sender is no longer listening.
     if Encoded::new(&Frame::Refusal(why.clone()), Vec::new()).write(stream).await.is_ok() {
         drop(stream.shutdown().await);
     }
 }
 
-/// Decodes the head of a frame and encodes it again, for the fuzz target. Nothing if it cannot be read.
+/// Decodes and re-encodes the head of a frame, for the fuzz target. Returns `None` if decoding fails.
 pub fn reencode_frame(head: &[u8]) -> Option<Vec<u8>> {
     codec::decode::<Frame>(head).ok().map(|frame| codec::encode(&frame))
 }
@@ -134,7 +137,7 @@ pub(crate) struct Wire<'a> {
     incoming: mpsc::Receiver<Received>,
     /// Closed when the last frame is written.
     written: oneshot::Receiver<()>,
-    /// Whether the peer has ended the conversation, and so needs no reason.
+    /// Whether the peer has ended the exchange, in which case no error is sent to it.
     has_ended: bool,
     pub(crate) bytes_sent: u64,
 }
@@ -148,7 +151,7 @@ pub(crate) fn out_of_turn() -> Error {
 }
 
 impl<'a> Wire<'a> {
-    /// The wire, and what must be polled beside its user.
+    /// Returns the wire and the future that drives its I/O, which must be polled while the wire is in use.
     pub(crate) fn open(stream: &'a mut dyn Stream, clock: &'a dyn Clock) -> (Self, impl Future<Output = Infallible>) {
         let (outgoing, to_write) = mpsc::channel(FRAMES_QUEUED_MAX);
         let (read, incoming) = mpsc::channel(FRAMES_QUEUED_MAX);
@@ -156,7 +159,7 @@ impl<'a> Wire<'a> {
         let pumps = async move {
             let (reader, writer) = tokio::io::split(stream);
             let write = async move {
-                // The reader learns of a broken stream too, and perhaps of the reason.
+                // Ignore the error. The reader also detects a broken stream, and may receive the reason.
                 drop(write_frames(writer, clock, to_write).await);
                 drop(writing);
             };
@@ -192,7 +195,7 @@ impl<'a> Wire<'a> {
         received
     }
 
-    /// Waits for something else, at a time when the peer has nothing to say.
+    /// Awaits `future` while no frame is expected. Fails if the peer sends a frame or disconnects.
     pub(crate) async fn unless_broken<T>(&mut self, future: impl Future<Output = T>) -> Result<T, Error> {
         self.check()?;
         tokio::select! {
@@ -202,14 +205,14 @@ impl<'a> Wire<'a> {
         }
     }
 
-    /// Fails if the peer has gone or refused.
+    /// Fails if the peer has disconnected or sent an error.
     pub(crate) fn check(&mut self) -> Result<(), Error> {
         let Ok(received) = self.incoming.try_recv() else { return Ok(()) };
         self.has_ended |= received.is_err();
         Err(received.err().unwrap_or_else(out_of_turn))
     }
 
-    /// Tells the peer of a failure on this side, and waits briefly until it has read everything.
+    /// Reports any local failure to the peer, and waits briefly until the peer has read everything.
     pub(crate) async fn close(self, side: &str, failure: Option<&Error>) {
         let Self { clock, outgoing, mut incoming, written, has_ended, .. } = self;
         let refusal = failure.filter(|_| !has_ended).map(|error| {
@@ -227,7 +230,7 @@ impl<'a> Wire<'a> {
     }
 }
 
-/// Runs a conversation while the frames of its wire move.
+/// Runs `talk` while driving the wire's I/O.
 pub(crate) async fn converse<T>(pumps: impl Future<Output = Infallible>, talk: impl Future<Output = T>) -> T {
     tokio::select! {
         biased;

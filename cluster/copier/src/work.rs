@@ -1,4 +1,4 @@
-//! Runs blocking file operations on threads, and knows when all of them have ended.
+//! Runs blocking file operations on threads, and tracks when they have all finished.
 
 use std::{
     io,
@@ -18,7 +18,7 @@ use crate::{
     ports::{Pending, Threads},
 };
 
-/// The files, as a job on a thread has them.
+/// A job's handle to the files.
 pub(crate) struct Disk {
     pub(crate) files: Arc<dyn Files>,
     is_dropped: AtomicBool,
@@ -29,7 +29,7 @@ impl Disk {
         Self { files: Arc::clone(files), is_dropped: AtomicBool::new(false) }
     }
 
-    /// Ends a long job for which nobody waits any more.
+    /// A cancellation point for long jobs. Fails if the call that started the job has been dropped.
     pub(crate) fn go_on(&self) -> Result<(), Error> {
         if self.is_dropped.load(Ordering::Relaxed) {
             Err(Error::Failed("the copy was given up".into()))
@@ -38,7 +38,7 @@ impl Disk {
         }
     }
 
-    /// Makes one call of the port, and gives its failure a sentence.
+    /// Makes one call to the port, and adds the action and the path to any error.
     pub(crate) fn at<T>(
         &self,
         doing: &str,
@@ -60,7 +60,7 @@ impl Disk {
         (0..self.files.roots().len()).try_for_each(|root| self.sync(root))
     }
 
-    /// Names that others have chosen are quoted, so that they stay text.
+    /// Formats a place for an error message. Paths are untrusted, so they are quoted and escaped.
     pub(crate) fn name(&self, place: Place<'_>) -> String {
         let root = match place.root {
             Root::Data(root) => &self.files.roots()[root],
@@ -78,7 +78,7 @@ pub(crate) const fn top(root: usize) -> Place<'static> {
     Place { root: Root::Data(root), path: b"" }
 }
 
-/// A value that jobs use in turn.
+/// A value that jobs share behind a mutex.
 #[derive(Default)]
 pub(crate) struct Shared<T>(Arc<Mutex<T>>);
 
@@ -103,7 +103,7 @@ pub(crate) struct Work<'a> {
     threads: &'a dyn Threads,
     pub(crate) clock: &'a dyn Clock,
     disk: Arc<Disk>,
-    /// Each job holds it for reading, also when its call was dropped.
+    /// Each job holds a read lock until it finishes, even if its call was dropped.
     busy: Arc<RwLock<()>>,
 }
 
@@ -121,22 +121,22 @@ impl<'a> Work<'a> {
         self.disk.files.roots()
     }
 
-    /// The time of stamps.
+    /// The current time on the clock that file stamps use.
     pub(crate) fn now(&self) -> i64 {
         self.disk.files.now()
     }
 
-    /// When the host has booted, by the clock of stamps. It changes with a reboot, and when that clock is set.
+    /// The host's boot time on the clock that file stamps use. It changes after a reboot, or when that clock is set.
     pub(crate) fn epoch(&self) -> i64 {
         self.now().saturating_sub_unsigned(self.clock.now().0)
     }
 
-    /// Waits for the jobs that were dropped.
+    /// Waits for the jobs of dropped calls to finish.
     pub(crate) async fn idle(&self) {
         drop(self.busy.write().await);
     }
 
-    /// The job begins before its future is polled.
+    /// Starts a job immediately, without waiting for the returned future to be polled.
     pub(crate) fn run<T: Send + 'static>(
         &self,
         job: impl FnOnce(&Disk) -> Result<T, Error> + Send + 'static,
@@ -165,7 +165,7 @@ impl Drop for Work<'_> {
     }
 }
 
-/// Runs a job that only reads, for which no later call needs to wait.
+/// Runs a read-only job, which later calls do not need to wait for.
 pub(crate) fn run_alone<T: Send + 'static>(
     files: &Arc<dyn Files>,
     threads: &dyn Threads,
@@ -187,13 +187,13 @@ fn start<T: Send + 'static>(
     })
 }
 
-/// Nothing if the time is over first.
+/// Awaits `future` with a timeout. Returns `None` if the timeout expires first.
 pub(crate) async fn within<T>(clock: &dyn Clock, time: Duration, future: impl Future<Output = T>) -> Option<T> {
     let deadline = clock.now().saturating_add(time);
     tokio::select! {
         biased;
         value = future => Some(value),
-        // Most futures are ready at once, and then need no timer.
+        // Create the timer lazily, because most futures are ready immediately.
         () = async { clock.sleep_until(deadline).await } => None,
     }
 }

@@ -1,8 +1,8 @@
-//! Has the disk write a large file while the copier still fills it, so that the sync at the end has little to wait for.
+//! Starts writeback of a large file while the copier is still writing it, so that the final sync is fast.
 
 use crate::{files::File, limits::WRITE_BEHIND_BYTES};
 
-/// Counts what was written to one file.
+/// Counts the bytes written to one file since writeback was last started.
 #[derive(Default)]
 pub(crate) struct WriteBehind {
     waiting: u64,

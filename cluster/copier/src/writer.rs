@@ -1,4 +1,4 @@
-//! Carries out operations on a standby's files.
+//! Applies operations to a standby's files.
 
 use std::{collections::BTreeSet, mem};
 
@@ -12,7 +12,7 @@ use crate::{
     write_behind::WriteBehind,
 };
 
-/// Removes a name and all below it, if it is there.
+/// Removes a path recursively, if it exists.
 pub(crate) fn remove_all(disk: &Disk, key: &Key) -> Result<(), Error> {
     let Some(about) = disk.about(key.place())? else { return Ok(()) };
     let mut left = vec![(key.clone(), about.kind == Kind::Directory)];
@@ -29,7 +29,7 @@ pub(crate) fn remove_all(disk: &Disk, key: &Key) -> Result<(), Error> {
     Ok(())
 }
 
-/// Makes a name, unless it is the right one already.
+/// Creates an entry, replacing any existing one unless it satisfies `is_right`.
 fn ensure(disk: &Disk, key: &Key, new: New<'_>, is_right: impl FnOnce(&About) -> bool) -> Result<(), Error> {
     match disk.about(key.place())? {
         Some(about) if is_right(&about) => return Ok(()),
@@ -43,7 +43,7 @@ struct Open {
     key: Key,
     file: Box<dyn File>,
     size: u64,
-    /// From here on the file has only zeros.
+    /// The offset from which the file contains only zeros.
     written: u64,
     write_behind: WriteBehind,
 }
@@ -79,12 +79,12 @@ impl Open {
 #[derive(Default)]
 pub(crate) struct Writer {
     open: Option<Open>,
-    /// The names whose links and metadata are still to be set.
+    /// The paths whose hard links and metadata still have to be set.
     touched: BTreeSet<Key>,
 }
 
 impl Writer {
-    /// Carries out an operation whose blocks are in these bytes.
+    /// Applies an operation. `bytes` holds the contents of its blocks.
     pub(crate) fn apply(&mut self, disk: &Disk, operation: &Operation, bytes: &[u8]) -> Result<(), Error> {
         disk.go_on()?;
         if !self.touched.contains(operation.key()) {
@@ -104,7 +104,8 @@ impl Writer {
             Operation::Put(key, item, _) => match &item.shape {
                 Shape::File { size } => self.open(disk, key)?.resize(disk, *size),
                 Shape::Directory => ensure(disk, key, New::Directory, |about| about.kind == Kind::Directory),
-                // A former owner may have two names for one of these, and a copy gives each name metadata of its own.
+                // A former owner may have hard links to a FIFO or symbolic link, but a copy stores separate metadata
+                // for each path.
                 Shape::Fifo => ensure(disk, key, New::Fifo, |about| about.kind == Kind::Fifo && about.links == 1),
                 Shape::Symlink { target } => {
                     ensure(disk, key, New::Symlink { target }, |about| about.kind == Kind::Symlink && about.links == 1)
@@ -113,14 +114,14 @@ impl Writer {
             },
             Operation::Blocks(key, blocks) => {
                 let open = self.open(disk, key)?;
-                // A journal borrows only the blocks of a file that it has renamed, and those are in place.
+                // A journal only borrows the blocks of a file that it has renamed, and those are already in place.
                 let mut written = blocks.iter().filter(|block| !block.is_borrowed());
                 written.try_for_each(|block| open.write(disk, block, block.within(bytes).unwrap_or_default()))
             }
         }
     }
 
-    /// Gives a range of a file its room on the disk.
+    /// Allocates disk space for a range of a file.
     pub(crate) fn allocate(&mut self, disk: &Disk, key: &Key, offset: u64, length: u64) -> Result<(), Error> {
         disk.go_on()?;
         let open = self.open(disk, key)?;
@@ -133,7 +134,7 @@ impl Writer {
         }
         let place = key.place();
         let file = match disk.at("write", place, |files| files.open_to_write(place)) {
-            // A socket is in no index, so nothing has removed it.
+            // Sockets are not indexed, so one may still exist at this path.
             Err(_) if disk.about(place)?.is_some_and(|about| about.kind != Kind::File) => {
                 remove_all(disk, key)?;
                 disk.at("write", place, |files| files.open_to_write(place))?
@@ -144,8 +145,8 @@ impl Writer {
         Ok(self.open.insert(Open { key: key.clone(), file, size, written: size, write_behind: WriteBehind::default() }))
     }
 
-    /// Makes the hard links and sets the metadata, which writing has changed. Then it notes the new stamps in the index,
-    /// to be trusted until this time.
+    /// Creates the hard links, and sets the metadata that writing has changed. Then records the new stamps in the
+    /// index, where they are trusted until `until`.
     pub(crate) fn settle(&mut self, disk: &Disk, index: &mut Index, until: Option<i64>) -> Result<(), Error> {
         self.open = None;
         let mut keys = mem::take(&mut self.touched);
@@ -158,7 +159,7 @@ impl Writer {
                 ensure(disk, key, New::HardLink { existing: first }, is_it)?;
             }
         }
-        // A file's first name comes before its others, whose stamps are then the final ones too.
+        // A file's first path sorts before its other hard links, so their stamps are final when they are read.
         for key in &keys {
             let Some(item) = index.item(key) else { continue };
             disk.go_on()?;

@@ -1,4 +1,4 @@
-//! What a host does with its earlier copies: when a new copy comes, and when room is short.
+//! Updates a host's earlier copies when a new copy arrives or disk space runs low.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -29,12 +29,12 @@ use crate::{
 /// A copy that a standby is about to commit.
 pub(crate) struct Succession<'a> {
     pub(crate) keeping: &'a Keeping,
-    /// The record before the commit, and after it.
+    /// The state before and after the commit.
     pub(crate) old: &'a State,
     pub(crate) new: &'a State,
-    /// What each root holds before the commit.
+    /// The totals of each root before the commit.
     pub(crate) old_totals: &'a [Totals],
-    /// Where the files have their blocks before the commit. Nothing if the copy changes no file, or is a first one.
+    /// The locations of the blocks before the commit. `None` for a first copy, or a copy that changes no files.
     pub(crate) sources: Option<&'a Sources>,
     pub(crate) new_index: &'a Index,
 }
@@ -44,8 +44,8 @@ const fn describe(finished: Finished, hold: Option<Hold>) -> EarlierCopy {
 }
 
 impl Succession<'_> {
-    /// Decides which copies stay, and saves the blocks that they are about to lose. It fails with `NoRoom` only for the
-    /// sake of a held copy.
+    /// Decides which copies to keep, and saves the blocks that the commit would take from them. Fails with `NoRoom`
+    /// only to protect a held copy.
     pub(crate) fn keep_earlier_copies(&self, disk: &Disk) -> Result<(), Error> {
         if is_planted(CopyFault::NothingKept) {
             return Ok(());
@@ -71,7 +71,7 @@ impl Succession<'_> {
         let has_lost_copies = loop {
             match self.save_blocks(disk, &mut vault, &remaining) {
                 Err(Error::NoRoom(why)) if !vault.free_space(disk)? => {
-                    // The operator can release only a copy that is listed.
+                    // Store the catalog first, because the operator can only release a copy that is listed.
                     vault.store(disk)?;
                     return Err(waits_for_release(&why));
                 }
@@ -84,7 +84,7 @@ impl Succession<'_> {
         }
         self.limit_room(disk, &mut vault)?;
 
-        // The mark goes only with the catalog that holds the copy, so that no failure loses both.
+        // Clear the rollback mark in the same catalog write that holds the copy, so that a failure cannot lose both.
         vault.catalog.set_back_since = None;
         let was_base = vault.catalog.bases.contains(&self.old.content()) || before.copies.is_empty();
         vault.catalog.bases = vec![self.new.content()];
@@ -94,7 +94,8 @@ impl Succession<'_> {
         if has_lost_copies { vault.collect(disk) } else { vault.store(disk) }
     }
 
-    /// Takes the copies that are no longer wanted off the list. Returns the outgoing generation, if it is to be added.
+    /// Removes the copies that are no longer needed from the catalog. Returns the outgoing generation if it should be
+    /// added.
     fn choose(&self, disk: &Disk, catalog: &mut Catalog) -> Result<Option<EarlierCopy>, Error> {
         let Some(incoming) = self.new.record.copy else { return Ok(None) };
         let mut outgoing = self.old.reported_record().copy.map(|finished| describe(finished, None));
@@ -103,8 +104,8 @@ impl Succession<'_> {
         if let Some(outgoing) = &mut outgoing {
             let shrinkage = self.shrinkage(disk)?;
             outgoing.hold = self.hold(catalog, outgoing.taken, shrinkage);
-            // The receiver of a move's last copy is about to write, and could not keep what depends on its files. A copy
-            // without files would take the place of the first one that has some.
+            // Skip the outgoing generation at the end of a move, because this host is about to write and cannot keep
+            // copies that depend on its files. Also skip an empty copy, which would displace the first non-empty one.
             if outgoing.files > 0 && outgoing.hold.is_none() && incoming.ends_move.is_none() {
                 candidates.insert(outgoing.taken);
                 if shrinkage == Some(Shrinkage::MaybeRoutine) {
@@ -121,7 +122,7 @@ impl Succession<'_> {
         catalog.copies.retain(|taken, listed| listed.copy.hold.is_some() || wanted.contains(taken));
 
         let Some(outgoing) = outgoing else { return Ok(None) };
-        // An earlier try of this commit may have listed it.
+        // An earlier attempt at this commit may already have listed the copy.
         if let Some(listed) = catalog.copies.get_mut(&outgoing.taken) {
             listed.copy.hold = listed.copy.hold.or(outgoing.hold);
             return Ok(None);
@@ -134,14 +135,15 @@ impl Succession<'_> {
         if self.keeping.ages.is_empty() || catalog.released == Some(outgoing) {
             return None;
         }
-        // The commit was refused while the mark was for the present owner.
+        // If the mark were for the current owner, the commit would have been rejected.
         if catalog.set_back_since.is_some() {
             return Some(Hold::SetBack);
         }
         if shrinkage == Some(Shrinkage::Deletion) { Some(Hold::Deletion) } else { None }
     }
 
-    /// The worst that this commit does to any root. The previous index is read only if a root has shrunk.
+    /// Returns the most severe shrinkage of any root in this commit. Reads the previous index only if a root has
+    /// shrunk.
     fn shrinkage(&self, disk: &Disk) -> Result<Option<Shrinkage>, Error> {
         let new_totals = self.new_index.totals_of_roots(self.old_totals.len());
         let roots = 0..new_totals.len();
@@ -159,8 +161,10 @@ impl Succession<'_> {
         Ok(worst)
     }
 
-    /// Copies the blocks into the vault that the copies need and the new generation lacks. A copy that needs a block
-    /// which is nowhere is taken off the list, with a note if it is held. Returns whether that has happened.
+    /// Saves to the vault the blocks that earlier copies need and that are not in the new generation.
+    ///
+    /// A copy that needs an unavailable block is removed from the catalog, with a note if it is held. Returns whether
+    /// any copy was removed.
     fn save_blocks(&self, disk: &Disk, vault: &mut Vault, remaining: &[Hash]) -> Result<bool, Error> {
         let mut has_lost_copies = false;
         for (taken, listed) in vault.catalog.copies.clone() {
@@ -176,7 +180,7 @@ impl Succession<'_> {
                 disk.go_on()?;
                 let sources = self.sources.filter(|sources| sources.has(hash));
                 match sources.map(|sources| sources.read(disk, hash)) {
-                    // A file that this host may not read would otherwise stop all copies.
+                    // Tolerate an unreadable file, which would otherwise block all new copies.
                     None | Some(Err(Error::Unsound(_))) => is_whole = false,
                     Some(bytes) => vault.add(disk, hash, &bytes?)?,
                 }
@@ -194,18 +198,19 @@ impl Succession<'_> {
         Ok(has_lost_copies)
     }
 
-    /// Gives up the oldest copies while the vault is larger than the data allows.
+    /// Drops the oldest copies until the vault fits its size limit, which is relative to the size of the data.
     fn limit_room(&self, disk: &Disk, vault: &mut Vault) -> Result<(), Error> {
         let sizes = vault.catalog.copies.values().map(|listed| listed.copy.bytes);
         let largest = sizes.chain(self.new.record.copy.map(|copy| copy.bytes)).max().unwrap_or(0);
-        // Tiny data would lose its copies to the few bytes that compression adds.
+        // Use a minimum size, or compression overhead alone would evict the copies of very small data.
         let allowed = largest.max(BLOCK).saturating_mul(EARLIER_ROOM_FACTOR);
         while vault.stored_bytes() > allowed && vault.give_up_oldest(disk)? {}
         Ok(())
     }
 }
 
-/// Removes the notes that no longer apply when a copy of the time `now` arrives. `copies` are the listed copies that are not held.
+/// Removes the notes that no longer apply when a copy taken at `now` arrives. `copies` are the listed copies that are
+/// not held.
 fn expire_notes(notes: &mut Notes, copies: &BTreeSet<WallTime>, now: WallTime, ages: &[Duration]) {
     let age_max = ages.iter().max();
     notes.before_shrinkage.retain(|taken| age_max.is_some_and(|age| now.since(*taken) <= *age));
@@ -226,7 +231,7 @@ fn outgoing_index(disk: &Disk) -> Result<Index, Error> {
     Index::read(disk, INDEX)?.ok_or_else(|| Error::Failed("the list of the files was lost during the copy".into()))
 }
 
-/// Lists the generation that is still in the files.
+/// Adds the generation that is still in the files to the catalog.
 fn list_outgoing(disk: &Disk, vault: &mut Vault, copy: EarlierCopy) -> Result<(), Error> {
     let index = outgoing_index(disk)?;
     loop {
@@ -247,7 +252,8 @@ fn waits_for_release(why: &str) -> Error {
     ))
 }
 
-/// Checks that these bytes fit. Copies that are not held yield their room first, if that is on the disk that lacks it.
+/// Checks that there is enough disk space for `needs`. If the vault's disk is the one that is too full, first drops
+/// copies that are not held.
 pub(crate) fn make_room(disk: &Disk, needs: &[(Root, u64)]) -> Result<(), Error> {
     let Err(shortage) = room::check(disk, needs.iter().copied()) else { return Ok(()) };
     if !matches!(shortage, Error::NoRoom(_)) {
@@ -257,7 +263,7 @@ pub(crate) fn make_room(disk: &Disk, needs: &[(Root, u64)]) -> Result<(), Error>
     room::check(disk, elsewhere)?;
     let mut vault = Vault::load(disk)?;
     let needed: u64 = beside_vault.iter().map(|(_, bytes)| *bytes).fold(0, u64::saturating_add);
-    // Nothing is given up for a copy that would not fit even then.
+    // Do not drop any copies if the new one would still not fit.
     if needed > room::available(disk, Root::Own)?.saturating_add(vault.stored_bytes()) {
         return Err(shortage);
     }
@@ -269,14 +275,14 @@ pub(crate) fn make_room(disk: &Disk, needs: &[(Root, u64)]) -> Result<(), Error>
     }
 }
 
-/// Records that the owner which began in this term has gone back to older files, or with nothing, forgets that.
+/// Records that the owner which took over in term `owner_since` was rolled back to older files. `None` clears the mark.
 pub(crate) fn note_set_back(disk: &Disk, owner_since: Option<u64>) -> Result<(), Error> {
     let mut vault = Vault::load(disk)?;
     vault.catalog.set_back_since = owner_since;
     vault.store(disk)
 }
 
-/// Deletes the released copies. A host that gets no more copies also deletes those that are outdated by now.
+/// Deletes the released copies. A host that no longer receives copies also deletes the expired ones.
 pub(crate) fn tidy(
     disk: &Disk,
     state: Option<&State>,
@@ -311,16 +317,16 @@ pub(crate) fn tidy(
         if !is_standby {
             notes.dropped_for_space = None;
         }
-        // The note hides a copy until the catalog is stored without it.
+        // Keep the note until the catalog has been stored without the copy, because the note is what hides the copy.
         if !has_hidden_copies && now.since(notes.incomplete_since) >= INCOMPLETE_REPORTED_FOR {
             notes.incomplete.clear();
         }
     })?;
-    // A restore that was given up may have left a pack.
+    // An aborted restore may have left a pack behind.
     if vault.catalog.copies.len() < count || vault.has_strays(disk)? { vault.collect(disk) } else { Ok(()) }
 }
 
-/// What can be restored from this host.
+/// Returns the copies that can be restored from this host.
 pub(crate) fn kept(disk: &Disk, state: Option<&State>) -> Result<Kept, Error> {
     let mut catalog = Catalog::load(disk)?;
     let standby = state.filter(|state| state.record.role == Role::Standby);
@@ -333,19 +339,19 @@ pub(crate) fn kept(disk: &Disk, state: Option<&State>) -> Result<Kept, Error> {
     }
     // Only a restore puts packs on another disk. Its copy is listed again if that disk returns.
     let has_restored = catalog.copies.values().any(|listed| listed.copy.hold == Some(Hold::Restore));
-    // Damage in the list of blocks must not hide the rest, such as the mark of an interrupted restore.
+    // A corrupt block list must not hide other information, such as the mark of an interrupted restore.
     let find_unavailable = || Vault::load(disk)?.copies_in_missing_packs(disk);
     let unavailable = if has_restored { find_unavailable().unwrap_or_default() } else { Vec::new() };
     let completion_costs =
         if standby.is_some() { takeover::costs(disk, &catalog, &roots).unwrap_or_default() } else { Vec::new() };
     let mut earlier = Vec::new();
     for Listed { copy, is_self_contained } in catalog.copies.values() {
-        // A held copy is shown even without its base, because only its release frees its room.
+        // Show a held copy even if its base is gone, because releasing it is the only way to free its disk space.
         if (*is_self_contained || has_base || copy.hold.is_some()) && !unavailable.contains(&copy.taken) {
             earlier.push(*copy);
         }
     }
-    // A crash may have come between the note and the removal.
+    // The host may have crashed after writing the note but before removing the copy.
     let is_gone = |taken: &WallTime| !catalog.copies.contains_key(taken);
     Ok(Kept {
         dropped_for_space: notes.dropped_for_space.filter(is_gone),

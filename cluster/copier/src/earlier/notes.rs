@@ -1,8 +1,8 @@
-//! What a host remembers about its earlier copies in addition to the catalog.
+//! Metadata about a host's earlier copies that is not part of the catalog.
 //!
-//! The notes have a file of their own because the format of the catalog is released. Release 0.4.0 ignores that file, so a
-//! node can still go back. Notes are always stored before the catalog that they concern, so a crash can leave a note
-//! too many, but never drops a copy without a note.
+//! The notes are in a separate file because the catalog format is released. Release 0.4.0 ignores that file, so a node
+//! can still be downgraded. Notes are always stored before the catalog change that they describe, so a crash can leave
+//! a stale note, but never drops a copy without a note.
 
 use std::collections::BTreeSet;
 
@@ -17,11 +17,11 @@ use crate::{
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Notes {
-    /// Copies from just before the data shrank in a way that maintenance can explain.
+    /// Copies taken just before the data shrank in a way that routine maintenance could explain.
     pub(crate) before_shrinkage: BTreeSet<WallTime>,
-    /// The copy whose removal for lack of disk space left no earlier copy.
+    /// The last remaining earlier copy, if it was dropped for lack of disk space.
     pub(crate) dropped_for_space: Option<WallTime>,
-    /// The held copy that was removed last because too many were held.
+    /// The held copy that was most recently dropped because too many were held.
     pub(crate) dropped_at_limit: Option<WallTime>,
     /// The held copies that cannot be restored once the standby's files change, and when the last one was added.
     pub(crate) incomplete: BTreeSet<WallTime>,
@@ -34,7 +34,7 @@ impl Message for Notes {
 }
 
 impl Notes {
-    /// A damaged file counts as empty, because no copy depends on it for its contents.
+    /// Loads the notes. A corrupt file is treated as empty, because no copy's contents depend on it.
     pub(crate) fn load(disk: &Disk) -> Result<Self, Error> {
         let Some(mut input) = Input::open(disk, NOTES)? else { return Ok(Self::default()) };
         Ok(input.next()?.unwrap_or_default())
@@ -47,7 +47,7 @@ impl Notes {
         }
     }
 
-    /// Applies a change, and stores the result if it differs.
+    /// Applies `change`, and stores the notes if they changed.
     pub(crate) fn update(disk: &Disk, change: impl FnOnce(&mut Self)) -> Result<Self, Error> {
         let before = Self::load(disk)?;
         let mut notes = before.clone();

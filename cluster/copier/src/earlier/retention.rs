@@ -1,4 +1,4 @@
-//! Which earlier copies are kept.
+//! The retention policy for earlier copies.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -7,11 +7,11 @@ use postroad_core::time::WallTime;
 use super::Hold;
 use crate::limits::HELD_MAX;
 
-/// Those of the copies that are kept when one of the moment `now` arrives.
+/// Selects the copies to keep when a copy taken at `now` arrives.
 ///
-/// Time is divided into periods of each age. The last copies before the present period and before the previous one are
-/// kept. The second is at least that old, and the first takes its place in the next period. Until there is a copy that
-/// is old enough, the oldest one stands in.
+/// For each age, time is divided into periods of that length. Two copies are kept: the last one before the current
+/// period, and the last one before the previous period. The second has at least the required age, and the first
+/// replaces it in the next period. Until a copy is old enough, the oldest copy is kept instead.
 pub(crate) fn wanted(copies: &BTreeSet<WallTime>, now: WallTime, ages: &[Duration]) -> BTreeSet<WallTime> {
     let mut wanted = BTreeSet::new();
     for age in ages {
@@ -25,10 +25,11 @@ pub(crate) fn wanted(copies: &BTreeSet<WallTime>, now: WallTime, ages: &[Duratio
     wanted
 }
 
-/// The copy to drop if too many are held. `held` is sorted by time.
+/// Returns the copy to drop if too many are held. `held` must be sorted by time.
 ///
-/// The oldest copy stays because it is from before the first accident, and the newest stays so that the last one can be
-/// undone. Of the others, a copy from before a restore goes first, because the operator chose to replace those files.
+/// The oldest copy is kept because it predates the first incident, and the newest so that the last incident can be
+/// undone. Among the others, a copy from before a restore is dropped first, because the operator chose to replace those
+/// files.
 pub(crate) fn excess_held(held: &[(WallTime, Hold)]) -> Option<WallTime> {
     if held.len() <= HELD_MAX {
         return None;

@@ -1,8 +1,8 @@
-//! Tells a deletion of most of the data from a database's routine maintenance.
+//! Distinguishes a mass deletion from routine database maintenance.
 //!
-//! Both make a root much smaller. Maintenance leaves traces that a deletion does not: a database with a few files, such
-//! as Redis or SQLite, keeps the name of at least one, and a database with many files, such as PostgreSQL, leaves most
-//! of them in place. The rules use no file names, so they also apply to programs that we have never seen.
+//! Both make a root much smaller, but maintenance leaves evidence that a deletion does not. A database with few files,
+//! such as Redis or SQLite, keeps at least one file name. A database with many files, such as PostgreSQL, leaves most
+//! of them in place. The rules do not depend on specific file names, so they also apply to unknown programs.
 
 use crate::{
     index::{Index, Totals},
@@ -10,7 +10,7 @@ use crate::{
     operation::{Key, Shape},
 };
 
-/// What has happened to a root that has lost most of its data.
+/// The likely reason that a root lost most of its data.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Shrinkage {
     /// Maintenance can explain it, so the previous copy is kept without an alert.
@@ -18,7 +18,7 @@ pub(crate) enum Shrinkage {
     Deletion,
 }
 
-/// How many files of a root are still there after a copy.
+/// Counts the files of a root that still exist after a copy.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Survivors {
     /// Files that still exist under the same name, whatever their content.
@@ -62,7 +62,7 @@ pub(crate) const fn has_lost_most(before: Totals, after: Totals) -> bool {
 /// Classifies a root for which [`has_lost_most`] is true.
 pub(crate) const fn classify(before: Totals, after: Totals, survivors: Survivors) -> Shrinkage {
     let is_deletion = if before.files >= MANY_FILES {
-        // A database that finds its directory empty creates the same names again, but leaves no file unchanged.
+        // A database that reinitializes an empty directory recreates the same names, but leaves no file unchanged.
         has_lost_most_files(before, after) || survivors.unchanged < before.files / UNCHANGED_FILES_DIVISOR
     } else {
         survivors.by_name == 0

@@ -1,6 +1,6 @@
-//! What happens to the earlier copies when a standby becomes the owner, and starts to write to the files that they use.
+//! Preserves earlier copies when a standby becomes the owner and starts writing to the files that they depend on.
 //!
-//! A held copy is either completed in the vault or dropped. The standby reports beforehand which of the two it expects.
+//! A held copy is either completed in the vault or dropped. The standby reports the expected outcome in advance.
 
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -23,9 +23,9 @@ use crate::{
     work::{Disk, run_alone},
 };
 
-/// Makes the copies that meet a condition self-contained, before this host's programs begin to write to its files.
+/// Makes the copies that match `is_wanted` self-contained, before the workload starts writing to this host's files.
 ///
-/// A copy stays as it is if that would take too long, or if the disk has no room.
+/// A copy is skipped if completing it would take too long, or if there is not enough disk space.
 pub(crate) fn complete(disk: &Disk, sources: &Sources, is_wanted: fn(&EarlierCopy) -> bool) -> Result<(), Error> {
     let catalog = Catalog::load(disk)?;
     let incomplete = catalog.copies.values().filter(|listed| !listed.is_self_contained && is_wanted(&listed.copy));
@@ -61,7 +61,7 @@ fn completion_bytes(catalog: &Catalog, taken: WallTime, missing: &[Hash]) -> u64
     size.min(missing.len() as u64 * BLOCK)
 }
 
-/// Half of the free space is left for the copy that is in progress, and for the workload.
+/// The most that completion may write. Half of the free space is left for the copy in progress and for the workload.
 fn completion_bytes_max(disk: &Disk) -> Result<u64, Error> {
     Ok(COMPLETED_BYTES_MAX.min(room::available(disk, Root::Own)? / 2))
 }
@@ -72,7 +72,7 @@ fn dependent_held(catalog: &Catalog) -> BTreeSet<WallTime> {
     dependent.map(|listed| listed.copy.taken).collect_set()
 }
 
-/// The cost of each such copy, in the order in which [`complete`] takes them.
+/// The cost of completing each held copy that depends on the files, in the order that [`complete`] processes them.
 pub(super) fn costs(disk: &Disk, catalog: &Catalog, roots: &[String]) -> Result<Vec<CompletionCost>, Error> {
     let dependent = dependent_held(catalog);
     if dependent.is_empty() {
@@ -106,9 +106,11 @@ pub async fn dropped_by_promotion(
     Ok(costs.iter().filter(|cost| cost.bytes > bytes_max).map(|cost| cost.taken).collect())
 }
 
-/// Completes the held copies, and notes those that remain incomplete. The note hides them once the host is the owner.
+/// Completes the held copies, and records a note for any that remain incomplete. The note hides them once the host is
+/// the owner.
 ///
-/// Earlier copies never block a promotion. This fails only if the note cannot be written, like the record after it.
+/// Earlier copies never block a promotion. This fails only if the note cannot be written, in which case writing the
+/// record would fail as well.
 pub(crate) fn prepare(disk: &Disk, index: &Index, now: WallTime) -> Result<(), Error> {
     let Ok(before) = Catalog::load(disk) else { return Ok(()) };
     if dependent_held(&before).is_empty() {
@@ -119,7 +121,7 @@ pub(crate) fn prepare(disk: &Disk, index: &Index, now: WallTime) -> Result<(), E
     Notes::update(disk, |notes| notes.add_incomplete(incomplete, now)).map(drop)
 }
 
-/// Removes the copies that [`prepare`] could not complete. If this fails, tidying removes them.
+/// Removes the copies that [`prepare`] could not complete. If this fails, the next cleanup removes them.
 pub(crate) fn finish(disk: &Disk) -> Result<(), Error> {
     let notes = Notes::load(disk)?;
     if notes.incomplete.is_empty() {

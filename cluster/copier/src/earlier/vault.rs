@@ -1,8 +1,8 @@
-//! The list of a host's earlier copies, and the blocks that only they have.
+//! Stores the catalog of a host's earlier copies, and the blocks that are no longer in its files.
 //!
-//! Blocks are compressed and appended to *packs*, which are never overwritten. One file, the *catalog*, lists the copies
-//! and says where each block is. Its replacement is the commit point of every change here. Whatever it does not name is
-//! removed by the next [`Vault::collect`].
+//! Blocks are compressed and appended to *packs*, which are never overwritten. A single file, the *catalog*, lists the
+//! copies and the location of each block. Replacing the catalog is the commit point of every change to the vault. The
+//! next [`Vault::collect`] removes anything that the catalog does not reference.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -22,22 +22,22 @@ use crate::{
     write_behind::WriteBehind,
 };
 
-/// How the names of the packs and of the copies' indexes begin.
+/// The file name prefix of packs and of the copies' indexes.
 const PREFIX: &str = "earlier-";
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Catalog {
     pub(crate) copies: BTreeMap<WallTime, Listed>,
-    /// The generations, by [`State::content`](crate::record::State::content), whose files have all blocks that the
-    /// vault lacks. While a copy is committed, these are the old one and the new one.
+    /// The generations whose files contain all blocks that are not in the vault, identified by
+    /// [`State::content`](crate::record::State::content). During a commit, these are the old and the new generation.
     pub(crate) bases: Vec<Hash>,
     pub(crate) half_restored: Option<HalfRestored>,
-    /// The last restore that was finished.
+    /// The last restore that completed.
     pub(crate) restored: Option<u64>,
     pub(crate) set_back_since: Option<u64>,
     /// A held copy that was released while it was still the standby's generation. It is not held again.
     pub(crate) released: Option<WallTime>,
-    /// The room that the blocks take.
+    /// The disk space that the blocks use.
     pub(crate) bytes: u64,
     next_pack: u64,
 }
@@ -48,12 +48,12 @@ pub(crate) struct Listed {
     pub(crate) is_self_contained: bool,
 }
 
-/// A restore that has begun to write.
+/// A restore that has started writing files.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct HalfRestored {
-    /// The copy that has the files from before.
+    /// The copy that holds the files from before the restore.
     pub(crate) before: WallTime,
-    /// The names of the roots that it writes.
+    /// The names of the roots that the restore writes to.
     pub(crate) roots: BTreeSet<String>,
 }
 
@@ -64,7 +64,7 @@ pub(crate) struct Location {
     pub(crate) length: u32,
 }
 
-/// A message of the catalog's file.
+/// One message in the catalog file.
 #[derive(Serialize, Deserialize)]
 pub(crate) enum CatalogPart {
     Start(Catalog),
@@ -90,7 +90,7 @@ fn damaged(disk: &Disk) -> Error {
 }
 
 impl Catalog {
-    /// Reads the list without the locations of the blocks.
+    /// Reads the catalog without the block locations.
     pub(crate) fn load(disk: &Disk) -> Result<Self, Error> {
         let Some(mut input) = Input::open(disk, CATALOG)? else { return Ok(Self::default()) };
         match input.next()? {
@@ -99,13 +99,13 @@ impl Catalog {
         }
     }
 
-    /// The copies that are not held, the oldest first.
+    /// The copies that are not held, oldest first.
     pub(crate) fn unheld(&self) -> BTreeSet<WallTime> {
         self.copies.values().filter(|listed| listed.copy.hold.is_none()).map(|listed| listed.copy.taken).collect_set()
     }
 
-    /// Removes the held copies that a takeover could not complete. An aborted promotion leaves a note on a copy that a
-    /// later one may complete.
+    /// Removes the held copies that a takeover could not complete. A note alone is not enough, because an aborted
+    /// promotion leaves a note on a copy that a later promotion may complete.
     pub(crate) fn remove_incomplete(&mut self, notes: &Notes) {
         self.copies.retain(|taken, listed| listed.is_self_contained || !notes.incomplete.contains(taken));
     }
@@ -125,12 +125,12 @@ struct OpenPack {
 pub(crate) struct Vault {
     pub(crate) catalog: Catalog,
     blocks: BTreeMap<Hash, Location>,
-    /// The pack that gets new blocks, until the catalog is stored.
+    /// The pack that new blocks are appended to until the catalog is stored.
     writing: Option<OpenPack>,
     /// The pack that was read last.
     reading: Option<(u64, Box<dyn File>)>,
     room: Room,
-    /// The packs that the catalog names and that do not exist, as when their disk is not mounted.
+    /// The packs that the catalog references but that do not exist, for example because their disk is not mounted.
     missing_packs: BTreeSet<u64>,
     /// Whether new packs may go to another disk.
     pub(crate) may_overflow: bool,
@@ -159,7 +159,7 @@ impl Vault {
                 None => return Err(damaged(disk)),
             }
         }
-        // The call that has stored it may have ended before its name was on the disk.
+        // The call that stored the catalog may have been interrupted before it synced the directory.
         stored::sync_names(disk)?;
         let mut packs = vault.blocks.values().map(|location| location.pack).collect_set();
         if !packs.is_empty() {
@@ -171,7 +171,7 @@ impl Vault {
         Ok(vault)
     }
 
-    /// Chooses the disk for about this many bytes of new blocks.
+    /// Chooses the disk for approximately `bytes` of new blocks.
     pub(crate) fn expect(&mut self, disk: &Disk, bytes: u64) -> Result<(), Error> {
         if !self.may_overflow {
             return Ok(());
@@ -185,7 +185,7 @@ impl Vault {
         Ok(())
     }
 
-    /// The error of a restore that has no space for `bytes` of further blocks. `purpose` starts with "to".
+    /// The error for a restore that has no disk space for another `bytes` of blocks. `purpose` starts with "to".
     pub(crate) fn shortage(&self, disk: &Disk, bytes: u64, purpose: &str) -> Error {
         let missing = room::shortfall(disk, Root::Own, bytes).unwrap_or(bytes).div_ceil(1 << 20).max(1);
         let place = self.overflow.as_deref().unwrap_or("the node's data directory");
@@ -200,7 +200,7 @@ impl Vault {
         stored::sync_names(disk)
     }
 
-    /// Puts the new blocks on the disk, and then the catalog.
+    /// Syncs the new blocks to disk, and then writes the catalog.
     pub(crate) fn store(&mut self, disk: &Disk) -> Result<(), Error> {
         self.close_pack(disk)?;
         self.catalog.bytes = self.stored_bytes();
@@ -243,7 +243,7 @@ impl Vault {
         pack.is_some() && pack == self.writing.as_ref().map(|pack| pack.number)
     }
 
-    /// Adds a block, unless it is there. The caller has checked that the hash is that of the bytes.
+    /// Adds a block unless the vault already has it. The caller must have verified that `hash` matches `bytes`.
     pub(crate) fn add(&mut self, disk: &Disk, hash: Hash, bytes: &[u8]) -> Result<(), Error> {
         if self.has(hash) {
             return Ok(());
@@ -266,13 +266,13 @@ impl Vault {
         let number = self.catalog.next_pack;
         self.catalog.next_pack += 1;
         let name = pack_name(number);
-        // A call that failed may have left a pack of this number.
+        // A failed call may have left a pack with this number.
         stored::remove(disk, own(&name))?;
         let file = disk.at("write", own(&name), |files| files.open_to_write(own(&name)))?;
         Ok(OpenPack { number, file, end: 0, write_behind: WriteBehind::default() })
     }
 
-    /// A block's bytes. Nothing if the vault lacks it, or has it damaged.
+    /// Reads a block. Returns `None` if it is missing or corrupt.
     pub(crate) fn read(&mut self, disk: &Disk, wanted: Hash) -> Result<Option<Vec<u8>>, Error> {
         let Some(location) = self.blocks.get(&wanted).copied() else { return Ok(None) };
         let name = pack_name(location.pack);
@@ -292,7 +292,7 @@ impl Vault {
         Ok(if hash(&bytes) == wanted { Some(bytes) } else { None })
     }
 
-    /// Stores the index of a copy and lists that copy, which counts once the catalog is stored.
+    /// Stores a copy's index and adds the copy to the catalog. This takes effect when the catalog is stored.
     pub(crate) fn list(&mut self, disk: &Disk, listed: Listed, index: &Index) -> Result<(), Error> {
         self.room.take(disk, Root::Own, index.weight())?;
         index.store_without_stamps(disk, own(&index_name(listed.copy.taken)))?;
@@ -300,7 +300,8 @@ impl Vault {
         Ok(())
     }
 
-    /// The index of a listed copy, for the roots that the host has now. Nothing if it is missing or damaged.
+    /// Reads the index of a listed copy, limited to the host's current roots. Returns `None` if it is missing or
+    /// corrupt.
     pub(crate) fn index(&self, disk: &Disk, taken: WallTime) -> Result<Option<Index>, Error> {
         if !self.catalog.copies.contains_key(&taken) {
             return Ok(None);
@@ -308,21 +309,22 @@ impl Vault {
         Index::read(disk, own(&index_name(taken)))
     }
 
-    /// The blocks that a copy has in the roots that the host has now. Nothing if its index is missing or damaged.
+    /// Returns the hashes of a copy's blocks in the host's current roots, or `None` if its index is missing or corrupt.
     pub(crate) fn needs(disk: &Disk, taken: WallTime) -> Result<Option<Vec<Hash>>, Error> {
         Self::needs_in(disk, taken, disk.files.roots())
     }
 
-    /// The same for the roots with these names.
+    /// Like [`Self::needs`], but for the given roots.
     pub(crate) fn needs_in(disk: &Disk, taken: WallTime, roots: &[String]) -> Result<Option<Vec<Hash>>, Error> {
         stored::read_hashes(disk, own(&index_name(taken)), |root| roots.contains(root))
     }
 
-    /// Forgets the blocks that no listed copy has, stores the catalog, and frees the room of all that it does not name.
+    /// Collects garbage: drops the blocks that no listed copy uses, stores the catalog, and frees all disk space that
+    /// the catalog does not reference.
     pub(crate) fn collect(&mut self, disk: &Disk) -> Result<(), Error> {
         let mut live = BTreeMap::new();
         for taken in self.catalog.copies.keys() {
-            // A root that is not in use may return with a rollback, so its blocks stay too.
+            // Keep the blocks of unused roots too, because a rollback may bring those roots back.
             for hash in stored::read_hashes(disk, own(&index_name(*taken)), |_| true)?.unwrap_or_default() {
                 if let Some(location) = self.blocks.get(&hash) {
                     live.insert(hash, *location);
@@ -346,12 +348,12 @@ impl Vault {
         Ok(())
     }
 
-    /// Whether a call that failed has left a pack, which the catalog does not name.
+    /// Whether a failed call left a pack that the catalog does not reference.
     pub(crate) fn has_strays(&self, disk: &Disk) -> Result<bool, Error> {
         Ok(disk.about(own(&pack_name(self.catalog.next_pack)))?.is_some())
     }
 
-    /// Frees the room between the blocks that a pack still has, and after them.
+    /// Frees the disk space between and after a pack's live blocks.
     fn punch_gaps(&self, disk: &Disk, pack: u64) -> Result<(), Error> {
         let locations = self.blocks.values().filter(|location| location.pack == pack);
         let extents = locations.map(|location| (location.offset, u64::from(location.length))).collect_map();
@@ -369,7 +371,7 @@ impl Vault {
         })
     }
 
-    /// Gives up the oldest copy that is not held, and returns whether there was one.
+    /// Drops the oldest copy that is not held, and returns whether there was one.
     pub(crate) fn give_up_oldest(&mut self, disk: &Disk) -> Result<bool, Error> {
         let Some(oldest) = self.catalog.unheld().pop_first() else { return Ok(false) };
         self.catalog.copies.remove(&oldest);
@@ -377,7 +379,8 @@ impl Vault {
         Ok(true)
     }
 
-    /// The same for lack of disk space, which the operator is told if it leaves no earlier copy.
+    /// Drops the oldest copy that is not held to free disk space. If it is the last one, leaves a note for the
+    /// operator.
     pub(crate) fn free_space(&mut self, disk: &Disk) -> Result<bool, Error> {
         let unheld = self.catalog.unheld();
         if unheld.len() == 1 {
@@ -386,7 +389,8 @@ impl Vault {
         self.give_up_oldest(disk)
     }
 
-    /// Takes held copies off the list while there are too many, and returns whether it did. The caller collects them.
+    /// Removes held copies from the catalog until their number is within the limit, and returns whether it removed any.
+    /// The caller must then collect garbage.
     pub(crate) fn drop_excess_held(&mut self, disk: &Disk) -> Result<bool, Error> {
         let mut has_dropped = false;
         loop {
@@ -399,7 +403,7 @@ impl Vault {
         }
     }
 
-    /// Deletes all earlier copies, the held ones too.
+    /// Deletes all earlier copies, including the held ones.
     pub(crate) fn delete(disk: &Disk) -> Result<(), Error> {
         stored::remove(disk, NOTES)?;
         stored::remove(disk, CATALOG)?;
@@ -408,7 +412,7 @@ impl Vault {
     }
 }
 
-/// Removes the packs and indexes whose names meet a condition.
+/// Removes the packs and indexes whose names match `is_unwanted`.
 fn remove_files(disk: &Disk, is_unwanted: impl Fn(&Vec<u8>) -> bool) -> Result<(), Error> {
     for (name, _) in disk.at("list", DIRECTORY, |files| files.list(DIRECTORY))? {
         if name.starts_with(PREFIX.as_bytes()) && is_unwanted(&name) {

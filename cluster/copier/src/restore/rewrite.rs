@@ -1,4 +1,4 @@
-//! Makes files equal to an index. It writes only what differs.
+//! Rewrites files to match an index, writing only the differences.
 
 use std::collections::BTreeSet;
 
@@ -13,15 +13,15 @@ use crate::{
     writer::Writer,
 };
 
-/// Where the blocks of the wanted index are.
+/// The source of the blocks to restore.
 pub(super) enum Origin<'a> {
     Vault(&'a mut Vault),
-    /// The files from which that index was made.
+    /// The downloaded files from which the target index was built.
     Download(&'a dyn Files),
 }
 
 impl Origin<'_> {
-    /// A block of a file. Nothing if it is missing or damaged.
+    /// Reads one block of a file. Returns `None` if it is missing or corrupt.
     fn read(&mut self, disk: &Disk, key: &Key, number: u64, wanted: Hash) -> Result<Option<Vec<u8>>, Error> {
         let download = match self {
             Self::Vault(vault) => return vault.read(disk, wanted),
@@ -35,8 +35,10 @@ impl Origin<'_> {
     }
 }
 
-/// `present` is what the files hold now. `shared` names the files that also have a name outside their root. Those are
-/// replaced, because writing into them would change somebody's backup.
+/// Changes the files from `present`, their current index, to `wanted`.
+///
+/// `shared` lists the files that have a hard link outside their root. These are replaced instead of modified in place,
+/// which could alter somebody's backup.
 pub(super) fn rewrite(
     disk: &Disk,
     mut origin: Origin<'_>,
@@ -46,7 +48,7 @@ pub(super) fn rewrite(
     shared: &[Key],
 ) -> Result<(), Error> {
     let mut writer = Writer::default();
-    // Removals come first, so that their room is free for the rest.
+    // Remove files first, to free disk space for the writes.
     for key in removals(present, wanted, roots, shared) {
         if present.item(&key).is_some() {
             let removal = Operation::Remove(key);
@@ -67,7 +69,7 @@ pub(super) fn rewrite(
     Ok(())
 }
 
-/// The most that [`rewrite`] writes into a root.
+/// An upper bound on the bytes that [`rewrite`] writes to a root.
 pub(super) fn written_bytes(present: &Index, wanted: &Index, root: usize) -> u64 {
     let mut bytes = 0;
     for (key, new) in wanted.entries.iter().filter(|(key, _)| key.root == root) {
@@ -79,7 +81,7 @@ pub(super) fn written_bytes(present: &Index, wanted: &Index, root: usize) -> u64
     bytes
 }
 
-/// The names that cannot become what is wanted there, each directory before what it holds.
+/// The paths that must be removed because they cannot be updated in place. Each directory comes before its contents.
 fn removals(present: &Index, wanted: &Index, roots: &BTreeSet<usize>, shared: &[Key]) -> Vec<Key> {
     let mut removals = Vec::new();
     for (key, old) in present.entries.iter().filter(|(key, _)| roots.contains(&key.root)) {

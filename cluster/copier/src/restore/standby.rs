@@ -1,5 +1,5 @@
-//! A restore on a standby that was made the owner for it. Its files are still its newest copy, on which its earlier
-//! copies depend.
+//! Handles a restore on a standby that was made the owner for that restore. Its files are still its newest copy, which
+//! its earlier copies depend on.
 
 use postroad_core::time::WallTime;
 
@@ -12,14 +12,14 @@ use crate::{
     work::Disk,
 };
 
-/// The record of a standby that has a copy.
+/// Returns this host's state if it is a standby that has a copy.
 fn standby_with_copy(disk: &Disk) -> Option<State> {
     // A damaged record must not prevent the restore that replaces it.
     let state = State::load(disk).ok().flatten()?;
     (state.record.role == Role::Standby && state.reported_record().copy.is_some()).then_some(state)
 }
 
-/// The index of the newest copy, if that was taken at this time.
+/// Returns the index of the newest copy, if that copy was taken at `taken`.
 pub(super) fn newest_index(disk: &Disk, taken: WallTime) -> Result<Option<Index>, Error> {
     let newest = standby_with_copy(disk).and_then(|state| state.record.copy);
     if newest.is_some_and(|copy| copy.taken == taken) { Index::read(disk, INDEX) } else { Ok(None) }
