@@ -1,10 +1,11 @@
-//! The archivist carries out the backups and restores of one workload on one host, which are its *errands*. In between
-//! it tidies up: it undoes a restore that was interrupted, and deletes the copies that are released or outdated.
+//! The archivist runs the backup and restore tasks of one workload on one host. The code calls such a task an *errand*.
 //!
-//! It keeps nothing across a restart. The log still has the errand then, and each can be begun again.
+//! Between tasks it cleans up: it rolls back an interrupted restore, and deletes released and expired copies.
 //!
-//! - `view`: what the host is told, and what it reports
-//! - `links`: which symbolic links lead to files that no copy has
+//! The archivist keeps no state across restarts, because the log still holds the task and every task can be restarted.
+//!
+//! - `view`: the instructions that the host receives, and the reports that it sends
+//! - `links`: detects symbolic links to files that are not in any copy
 
 use core::time::Duration;
 
@@ -21,22 +22,22 @@ mod links;
 pub(super) mod stray_link;
 pub mod view;
 
-/// How often outdated copies are looked for. They are kept for days, so hours are exact enough.
+/// How often to look for expired copies. Copies are kept for days, so a precision of hours is enough.
 const TIDY_INTERVAL: Duration = Duration::from_hours(6);
 
-/// The waits after a failure to tidy up. A workload that is half restored cannot start meanwhile.
+/// The backoff range after a failed cleanup. A half-restored workload cannot start until the cleanup succeeds.
 const TIDY_RETRY_MIN: Duration = Duration::from_secs(1);
 const TIDY_RETRY_MAX: Duration = Duration::from_mins(1);
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Archivist {
-    /// What the cluster wants of this host.
+    /// The task that the cluster has assigned to this host.
     pub errand: Option<Errand>,
     released: Vec<WallTime>,
     pub state: State,
-    /// How far that errand has come.
+    /// The progress of that task.
     pub report: Option<ErrandReport>,
-    /// Why the host could not tidy up.
+    /// The error from the last cleanup, if it failed.
     pub trouble: Option<String>,
     tidy_failures: u32,
     tidy_at: MonotonicTime,
@@ -47,11 +48,11 @@ pub enum State {
     #[default]
     Idle,
     Tidying,
-    /// The errand of the report runs.
+    /// The task in the report is running.
     Working,
-    /// That errand is a restore, and may write.
+    /// The running task is a restore that is allowed to write.
     Writing,
-    /// An errand was told to break off, and has not ended yet.
+    /// A task was cancelled and has not stopped yet.
     Cancelling,
 }
 
@@ -61,11 +62,11 @@ pub enum Event {
         errand: Option<Errand>,
         released: Vec<WallTime>,
     },
-    /// The errand that runs has come to this state.
+    /// The running task has reached this state.
     Progressed {
         state: ErrandState,
     },
-    /// It has ended in this state, or without one because it was cancelled.
+    /// The task has ended. `state` is `None` if it was cancelled.
     ErrandEnded {
         state: Option<ErrandState>,
     },
@@ -77,21 +78,21 @@ pub enum Event {
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum Effect {
-    /// Tidy up, and send [`Event::Tidied`].
+    /// Clean up, and send [`Event::Tidied`].
     Tidy,
-    /// Carry out an errand, and send [`Event::ErrandEnded`].
+    /// Run a task, and send [`Event::ErrandEnded`].
     Start {
         errand: Errand,
     },
-    /// Let the restore write, once nothing runs on the data.
+    /// Allow the restore to write as soon as nothing is using the data.
     AllowWriting,
     Cancel,
-    /// Hand these to the node's reports, and send one at once.
+    /// Include these values in the node's reports, and send a report immediately.
     Publish {
         report: Option<ErrandReport>,
         trouble: Option<String>,
     },
-    /// Send [`Event::Timer`] at this time, in place of any earlier request.
+    /// Send [`Event::Timer`] at this time, replacing any earlier request.
     WakeAt {
         at: MonotonicTime,
     },
@@ -131,7 +132,7 @@ impl Archivist {
         self.errand = errand;
     }
 
-    /// Whether the errand that runs is the one that the cluster wants.
+    /// Whether the running task is still the one that the cluster has assigned.
     fn is_working_on_errand(&self) -> bool {
         let has_begun = self.report.as_ref().is_some_and(|report| report.state != ErrandState::Waiting);
         has_begun && matches!(self.state, State::Working | State::Writing)
@@ -150,7 +151,7 @@ impl Archivist {
             self.note_state(state);
         }
         self.state = State::Idle;
-        // The errand may have left scratch files, or half of a restore.
+        // The task may have left scratch files or a partial restore behind.
         self.tidy_at = now;
     }
 
@@ -162,7 +163,7 @@ impl Archivist {
             None => TIDY_INTERVAL,
         };
         self.trouble = failure;
-        // A release that has come meanwhile has made the next round due already.
+        // Keep an earlier deadline, because a copy may have been released during the cleanup.
         self.tidy_at = self.tidy_at.min(turn.now.saturating_add(wait));
     }
 
@@ -181,7 +182,8 @@ impl Archivist {
         }
     }
 
-    /// Tidying goes first, so that an errand finds whole files and no scratch files of another.
+    /// Starts a cleanup or the assigned task. Cleanup has priority, so that a task finds consistent files and no
+    /// leftover scratch files.
     fn start_next_job(&mut self, now: MonotonicTime, effects: &mut Vec<Effect>) {
         if self.tidy_at <= now {
             self.state = State::Tidying;
@@ -194,7 +196,8 @@ impl Archivist {
             report.state = ErrandState::Opening;
             self.state = State::Working;
             effects.push(Effect::Start { errand: errand.clone() });
-            // After a restart in the middle of a restore, the workload is stopped already.
+            // Writing may already be allowed: after a restart in the middle of a restore, the workload is already
+            // stopped.
             self.advance(now, effects);
         } else {
             effects.push(Effect::WakeAt { at: self.tidy_at });

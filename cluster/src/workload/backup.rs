@@ -1,8 +1,8 @@
-//! Backups of the workloads' data and images and of the cluster's state, which restic keeps off the cluster.
+//! Backups of workload data, images and the cluster state, which restic stores outside the cluster.
 //!
-//! The leader's [`scheduler`] begins a *run* for a workload. The host of the data carries it out, or hands it to the
-//! standby, and the scheduler writes the result into the log. So the age of the last backup is known on every control
-//! node, also after that host is lost.
+//! The leader's [`scheduler`] starts a *run* for a workload. The host that holds the data performs the run or hands it
+//! over to the standby, and the scheduler records the result in the log. Every control node therefore knows the age of
+//! the last backup, even after that host is lost.
 
 use std::collections::BTreeMap;
 
@@ -31,37 +31,38 @@ pub mod scheduler;
 mod snapshot_id;
 pub mod verification;
 
-/// What the cluster has agreed on about all backups.
+/// The replicated state that applies to all backups.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Backups {
-    /// Nothing while backups are off.
+    /// `None` while backups are disabled.
     pub settings: Option<BackupSettings>,
     /// The backups of the cluster's own state.
     pub cluster: BackupLog,
-    /// This stays while backups are off.
+    /// This is preserved while backups are disabled.
     #[serde(default, with = "Since::<5>")]
     pub lineage: Lineage,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BackupSettings {
-    /// The entry that has set these.
+    /// The log entry that set these settings.
     pub version: Version,
     /// The time of that entry, or of a later restore of the cluster.
     pub since: WallTime,
     pub target: BackupTarget,
 }
 
-/// What an operator says about backups.
+/// The backup configuration that the operator provides.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BackupTarget {
-    /// In restic's notation. Each repository is directly below it.
+    /// The location in restic's syntax. Each repository is directly below it.
     pub location: String,
-    /// The variables with which restic reaches the location, as a JSON object.
+    /// The environment variables that restic needs to access the location, as a JSON object.
     pub variables: Sealed,
-    /// The password of the cluster's repository, from which those of the workloads follow. Only control nodes get it.
+    /// The password of the cluster's repository, from which the workloads' passwords are derived. Only control nodes
+    /// receive it.
     pub key: Sealed,
-    /// When the nightly backups begin, in minutes after midnight UTC.
+    /// When the nightly backups start, in minutes after midnight UTC.
     pub minute_of_day: u32,
     /// The number of checks that together read all data, or `None` for the default. Zero checks only the structure.
     #[serde(default, with = "Since::<5>")]
@@ -71,13 +72,13 @@ pub struct BackupTarget {
 /// The backups of one workload.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct WorkloadBackups {
-    /// The password of its repository. The leader makes it as soon as there is something to back up.
+    /// The password of the workload's repository. The leader creates it as soon as there is something to back up.
     pub password: Option<Sealed>,
     pub log: BackupLog,
     pub run: Option<BackupRun>,
     /// The node that the leader has chosen for the backups while the workload has no data.
     pub image_host: Option<NodeId>,
-    /// The backup with which the next one is compared.
+    /// The backup that the next backup is compared with.
     #[serde(default, with = "Since::<5>")]
     pub baseline: Option<Baseline>,
     #[serde(default, with = "Since::<5>")]
@@ -87,13 +88,13 @@ pub struct WorkloadBackups {
     pub recorded: Vec<RecordedBackup>,
 }
 
-/// How the backups to one repository have gone.
+/// The outcomes of the backups to one repository.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BackupLog {
-    /// The entry that has asked for a backup at once. It stays until a backup that began later has ended.
+    /// The log entry that requested an immediate backup. It is cleared when a backup that started after it has ended.
     pub requested: Option<Version>,
     pub last: Option<LastBackup>,
-    /// Set if the latest try has failed.
+    /// Set if the latest attempt failed.
     pub failure: Option<FailedBackup>,
     #[serde(default, with = "Since::<5>")]
     pub verification: Verification,
@@ -105,7 +106,7 @@ pub struct Maintenance {
     /// The part of the data that the next check reads.
     pub part: Option<DataPart>,
     pub is_repair_requested: bool,
-    /// Whether the last check found wrong data, which a repair finds by reading all of it.
+    /// Whether the last check found corrupt data. A repair then reads all data to locate the corruption.
     pub is_corrupt: bool,
     /// The last backup, which the repository should still have.
     pub last: Option<String>,
@@ -126,38 +127,38 @@ pub struct LastBackup {
 pub struct FailedBackup {
     pub ended: WallTime,
     pub node: NodeId,
-    /// How many tries have failed in a row.
+    /// The number of consecutive failed attempts.
     pub count: u32,
     pub error: BackupError,
 }
 
-/// A backup that is under way.
+/// A backup that is in progress.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BackupRun {
-    /// The entry that began it.
+    /// The log entry that started the run.
     pub id: Version,
     pub began: WallTime,
-    /// The node that has the data, or else the one that backs up the images.
+    /// The node that holds the data, or the node that backs up the images if there is no data.
     pub owner: NodeId,
-    /// The standby, once that has got a fresh copy and is to back it up.
+    /// The standby, once it has received a fresh copy to back up.
     pub standby: Option<NodeId>,
-    /// The entry that last set the workload's specification. A change ends the run.
+    /// The log entry that last changed the workload's specification. Another change aborts the run.
     pub changed: Version,
 }
 
 /// A snapshot that restic has stored.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MadeBackup {
-    /// restic's id.
+    /// restic's snapshot id.
     pub snapshot: String,
-    /// The moment that it shows.
+    /// The point in time that the snapshot represents.
     pub taken: WallTime,
     pub bytes: u64,
-    /// By how much the repository has grown.
+    /// The number of bytes by which the repository grew.
     pub added_bytes: u64,
-    /// What went wrong without spoiling it, such as the removal of old snapshots.
+    /// A problem that did not affect the backup itself, such as a failure to remove old snapshots.
     pub warning: Option<String>,
-    /// The check that followed it. The log moves this into its [`Verification`].
+    /// The result of the check after the backup. The log moves this into its [`Verification`].
     #[serde(default, with = "Since::<5>")]
     pub check: Option<Box<CheckOutcome>>,
     /// The log moves this into the workload's [`Baseline`].
@@ -168,49 +169,49 @@ pub struct MadeBackup {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BackupError {
     pub cause: BackupCause,
-    /// A sentence without a full stop, with the next step where one is known. It has no secret.
+    /// A message without a final period, including the next step if one is known. It contains no secrets.
     pub reason: String,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum BackupCause {
-    /// The host lacks restic, or has a release that is too old.
+    /// restic is not installed on the host, or is too old.
     NoRestic,
-    /// The repository, its bucket or its directory is not there.
+    /// The repository, its bucket or its directory does not exist.
     Absent,
     Unreachable,
-    /// The storage refuses the credentials.
+    /// The storage rejected the credentials.
     Denied,
     WrongPassword,
     Locked,
     Full,
-    /// The data or the images could not be copied, or their host does not answer.
+    /// The data or the images could not be copied, or their host is unreachable.
     Data,
     Other,
 }
 
 pub type BackupResult = Result<MadeBackup, BackupError>;
 
-/// What changes the backups.
+/// A change to the backup state.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum BackupAction {
-    /// Turns backups on or changes them, and asks for one of everything.
+    /// Enables or reconfigures backups, and requests a backup of everything.
     Set(Box<BackupTarget>),
-    /// Turns backups off. The repositories stay as they are.
+    /// Disables backups. The repositories are not modified.
     Disable,
-    /// Asks for a backup of the cluster, and of one workload or of all.
+    /// Requests a backup of the cluster, and of either one workload or all workloads.
     Request { workload: Option<Name> },
     /// The scheduler's steps. They apply only while the settings have this version.
     Advance { settings: Version, steps: BTreeMap<Name, BackupStep> },
-    /// A control node has tried to back up the cluster's state, as that was at `version`.
+    /// A control node has finished an attempt to back up the cluster state as of `version`.
     ClusterEnded { settings: Version, version: Version, began: WallTime, node: NodeId, result: BackupResult },
-    /// Requests a backup of a workload, or else of the cluster, that also deletes what is damaged in its repository.
+    /// Requests a backup that also deletes the damaged data in its repository. `None` selects the cluster's repository.
     Repair { workload: Option<Name> },
-    /// Returns a held backup to the normal retention.
+    /// Releases a held backup, so that normal retention applies to it again.
     Release { workload: Name, snapshot: String },
 }
 
-/// What the scheduler does for one workload.
+/// A step that the scheduler takes for one workload.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum BackupStep {
     Password(Sealed),
@@ -230,7 +231,7 @@ impl BackupError {
         Self { cause, reason: reason.into() }
     }
 
-    /// The check after a backup found that this backup cannot be restored.
+    /// The error for a backup that the subsequent check found to be unrestorable.
     #[must_use]
     pub fn incomplete() -> Self {
         let reason = "the new backup is incomplete, because the storage has lost data. The next one uploads it again";

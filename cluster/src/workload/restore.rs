@@ -1,9 +1,10 @@
-//! The restore of a workload's data to an earlier *moment*: a copy on one of its hosts, or a backup.
+//! Restores a workload's data from a restore point, which is a copy on one of its hosts or a backup.
 //!
-//! The host of the data first gets and verifies the moment while the workload runs. The leader then stops the workload,
-//! and the host writes the moment over its files. The files that it replaces stay as a held copy.
+//! The host that holds the data first fetches and verifies the restore point while the workload is running. The leader
+//! then stops the workload, and the host writes the restore point over its files. The replaced files are kept as a held
+//! copy.
 //!
-//! Of a workload without data, one host only loads the images of a backup, and nothing stops.
+//! If the workload has no data, one host loads the images from a backup, and nothing is stopped.
 
 use std::collections::BTreeSet;
 
@@ -17,24 +18,24 @@ use crate::id::{NodeId, Version};
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Restores {
     pub current: Option<Restore>,
-    /// How the latest one has ended.
+    /// The outcome of the latest restore.
     pub outcome: Option<RestoreOutcome>,
-    /// The held copies that the operator has released last, each with its host.
+    /// The held copies that the operator most recently released, each with its host.
     pub released: BTreeSet<(NodeId, WallTime)>,
-    /// Whether the only host of the data was lost, so that nothing starts before a restore. Data with an owner needs no
-    /// such mark, since the new host notices that it has no record.
+    /// Whether the only host of the data was lost, so that the workload must not start until it is restored. Data with
+    /// an owner does not need this flag, because the new host detects that it has no record.
     #[serde(default)]
     pub is_awaited: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Restore {
-    /// The entry that began it.
+    /// The log entry that started the restore.
     pub id: Version,
     pub began: WallTime,
-    /// The node that has the data, or else the one that loads the images.
+    /// The node that holds the data, or the node that loads the images if there is no data.
     pub node: NodeId,
-    /// The roots that the workload had then. A change of them ends the restore.
+    /// The workload's roots when the restore started. Changing them aborts the restore.
     pub roots: Vec<DataRoot>,
     pub order: RestoreOrder,
     /// Whether the workload is stopped, so that its files can be written.
@@ -42,7 +43,8 @@ pub struct Restore {
 }
 
 impl Restore {
-    /// Whether it writes the workload's own files. No other restore stops the workload, whatever its host reports.
+    /// Whether the restore overwrites the workload's own files. Only such a restore stops the workload, regardless of
+    /// what its host reports.
     pub(super) const fn replaces_files(&self) -> bool {
         self.order.directory.is_none() && !self.roots.is_empty()
     }
@@ -50,10 +52,10 @@ impl Restore {
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RestoreOrder {
-    /// The moment. It identifies a copy on its host, and only describes a backup.
+    /// The time of the restore point. It identifies a copy on its host, but is only informational for a backup.
     pub taken: WallTime,
     pub source: RestoreSource,
-    /// A directory on the host of the data. With one, the files are written there, and the workload is left alone.
+    /// A directory on the data host. If set, the files are written there, and the workload is not affected.
     pub directory: Option<String>,
 }
 
@@ -70,24 +72,24 @@ pub struct RestoreOutcome {
     pub result: RestoreResult,
 }
 
-/// A failure is a sentence without a full stop.
+/// The result of a restore. The error is a message without a final period.
 pub type RestoreResult = Result<Restored, String>;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Restored {
-    /// The names of the roots that the moment lacks, and that were left as they are.
+    /// The names of the roots that were left unchanged because the restore point does not contain them.
     pub untouched: Vec<String>,
 }
 
-/// What an operator orders.
+/// A restore command from the operator.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum RestoreAction {
     Begin(RestoreOrder),
-    /// Gives the restore up. A host that has begun to write returns to the files from before.
+    /// Aborts the restore. A host that has started writing rolls back to the previous files.
     Cancel,
     /// Lets hosts delete these held copies.
     Release(BTreeSet<(NodeId, WallTime)>),
-    /// This node is to get the data, in the place of an owner that has no host.
+    /// Chooses the node that receives the data, to replace an owner that no longer has a host.
     ChooseHost(NodeId),
     /// Promotes this standby, which then restores the order's restore point before anything starts there.
     BeginOnStandby(NodeId, RestoreOrder),
@@ -95,10 +97,10 @@ pub enum RestoreAction {
     UseRevision(u32),
 }
 
-/// What the leader has found out about a restore.
+/// A step of a restore, proposed by the leader.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum RestoreStep {
-    /// The host has the moment, so the workload stops.
+    /// The host has verified the restore point, so the workload is stopped.
     Writing,
     Ended(RestoreResult),
 }

@@ -1,4 +1,4 @@
-//! Judges a symbolic link that leads out of its root: whether its target is in the data all the same.
+//! Decides whether a symbolic link that points outside its root still has its target within the workload's data.
 
 use super::view::StrayLink;
 use crate::workload::{
@@ -8,8 +8,8 @@ use crate::workload::{
 };
 
 impl StrayLink {
-    /// Whether no copy has what the link leads to. In a container, a path outside all mounts belongs to the image,
-    /// which every host has.
+    /// Whether the link's target is missing from every copy. In a container, a path outside all mounts belongs to the
+    /// image, which every host has.
     #[must_use]
     pub fn leaves_data(&self, program: &ProgramSpec, roots: &[DataRoot]) -> bool {
         let Some(containers) = &program.containers else {
@@ -34,7 +34,7 @@ impl StrayLink {
         }
     }
 
-    /// Where the link leads for a program that sees its root at this path.
+    /// Resolves the link for a program that sees the link's root at the path `root`.
     fn target_below(&self, root: &str) -> DataRoot {
         let whole = if self.target.starts_with('/') {
             self.target.clone()

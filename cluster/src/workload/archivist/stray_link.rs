@@ -1,14 +1,14 @@
-//! A symbolic link whose target is in no copy and no backup.
+//! Describes a symbolic link whose target is not in any copy or backup.
 
 use serde::{Deserialize, Serialize};
 
 use crate::workload::data::DataRoot;
 
-/// A symbolic link in the data that leads to files outside it.
+/// A symbolic link in the data that points to files outside the data.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StrayLink {
     pub root: DataRoot,
-    /// Its path in that root.
+    /// The link's path within that root.
     pub path: String,
     pub target: String,
 }

@@ -1,4 +1,4 @@
-//! What the host of a workload's data is told about backups and restores, and what it reports.
+//! The backup and restore instructions that a host of a workload's data receives, and the reports that it sends.
 
 use core::time::Duration;
 
@@ -17,10 +17,10 @@ use crate::{
     },
 };
 
-/// What a node sees that has a workload's data, may get it, or backs up the images of a workload without data.
+/// The view for a node that holds a workload's data, may receive it, or backs up the images of a workload without data.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ArchivistView {
-    /// The entry that added the workload.
+    /// The log entry that added the workload.
     pub added: Version,
     pub roots: Vec<DataRoot>,
     pub program: ProgramSpec,
@@ -29,18 +29,19 @@ pub struct ArchivistView {
     pub earlier_ages: Vec<Duration>,
     /// The held copies that this host may delete.
     pub released: Vec<WallTime>,
-    /// Only the host of the backups and the standby get this.
+    /// Only the backup host and the standby receive this.
     pub repository: Option<RepositoryView>,
     pub errand: Option<Errand>,
 }
 
-/// How a host opens the repository of one workload.
+/// The settings that a host needs to open one workload's repository.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RepositoryView {
     pub location: String,
     pub variables: Sealed,
     pub password: Sealed,
-    /// Whether it has no backup yet. Otherwise a repository that is missing is a fault, and is not made anew.
+    /// Whether a missing repository may be created, which is true until the first backup. After that, a missing
+    /// repository is an error.
     pub may_create: bool,
     #[serde(default, with = "Since::<5>")]
     pub maintenance: Option<Maintenance>,
@@ -48,41 +49,41 @@ pub struct RepositoryView {
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Errand {
-    /// The entry that began the backup or the restore.
+    /// The log entry that started the backup or restore.
     pub id: Version,
     pub task: Task,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Task {
-    /// Send the standby a fresh copy, which that node then backs up. Without a standby, or if that fails, make a copy on
-    /// this host and back it up. Without data, back up the images.
+    /// Send a fresh copy to the standby, which then backs it up. If there is no standby or the transfer fails, make a
+    /// local copy and back that up. If the workload has no data, back up its images.
     BackUpData,
     /// Back up this standby's copy.
     BackUpCopy,
-    /// Get the moment, and write it once `may_write` says that the workload stops.
+    /// Fetch the restore point, and write it once `may_write` indicates that the workload is being stopped.
     Restore { order: RestoreOrder, may_write: bool },
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ArchivistReport {
     pub added: Version,
-    /// The copies that can be restored from this host, the oldest first.
+    /// The copies that can be restored from this host, oldest first.
     pub copies: Vec<KeptCopy>,
-    /// The room that its earlier copies take.
+    /// The disk space that the earlier copies use.
     pub earlier_bytes: u64,
-    /// Whether a restore was interrupted and is not undone yet, so that nothing starts.
+    /// Whether an interrupted restore has not been rolled back yet, which prevents the workload from starting.
     pub is_half_restored: bool,
-    /// The last restore whose files this host has written whole. A cancel may have reached the log first.
+    /// The last restore that this host finished writing. The log may have recorded a cancellation before this report.
     pub restored: Option<Version>,
-    /// Set if the owner that began in this term has offered files that are older than this standby's copy.
+    /// The term in which the owner took over, if that owner offered files that are older than this standby's copy.
     pub set_back_since: Option<u64>,
-    /// Some of the owner's symbolic links whose targets are in no copy.
+    /// A sample of the owner's symbolic links whose targets are not in any copy.
     pub stray_links: Vec<StrayLink>,
     pub errand: Option<ErrandReport>,
-    /// Why the host could not undo a restore, or delete released copies.
+    /// The error that prevented the host from rolling back a restore or deleting released copies.
     pub trouble: Option<String>,
-    /// The copies that this host removed before their time.
+    /// The copies that this host dropped early.
     #[doc(hidden)]
     #[serde(default, with = "Since::<5>")]
     pub dropped: DroppedCopies,
@@ -90,7 +91,7 @@ pub struct ArchivistReport {
     #[doc(hidden)]
     #[serde(default, with = "Since::<5>")]
     pub dropped_by_promotion: Vec<WallTime>,
-    /// Only the host of the data reports this.
+    /// Only the host that holds the data reports this.
     #[doc(hidden)]
     #[serde(default, with = "Since::<5>")]
     pub restore_space: Option<RestoreSpace>,
@@ -100,14 +101,14 @@ pub struct ArchivistReport {
 #[doc(hidden)]
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RestoreSpace {
-    /// In the node's data directory.
+    /// The free space in the node's data directory.
     pub node: u64,
-    /// On another disk that has some of the data.
+    /// The free space on another disk that holds some of the data.
     pub other: u64,
 }
 
 impl RestoreSpace {
-    /// The fewest bytes to free, so that the replaced files and the download each fit on one of the disks.
+    /// The minimum number of bytes to free so that the replaced files and the download each fit on one of the disks.
     #[must_use]
     pub fn shortfall(self, replaced: u64, download: u64) -> u64 {
         let together = replaced.saturating_add(download).saturating_sub(self.node.max(self.other));
@@ -120,13 +121,13 @@ impl RestoreSpace {
     }
 }
 
-/// The times of copies that a host removed before their time.
+/// The timestamps of copies that a host dropped early.
 #[doc(hidden)]
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DroppedCopies {
-    /// The copy whose removal for lack of disk space left no earlier copy.
+    /// The last remaining earlier copy, if it was dropped for lack of disk space.
     pub for_space: Option<WallTime>,
-    /// The held copy that was removed last because too many were held.
+    /// The held copy that was most recently dropped because too many were held.
     pub at_limit: Option<WallTime>,
     /// A held copy that was removed because the files that it depended on changed.
     pub incomplete: Option<WallTime>,
@@ -134,7 +135,7 @@ pub struct DroppedCopies {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct KeptCopy {
-    /// Its moment, by its host's clock.
+    /// When the copy was taken, by its host's clock.
     pub taken: WallTime,
     pub files: u64,
     pub bytes: u64,
@@ -143,14 +144,14 @@ pub struct KeptCopy {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum KeptKind {
-    /// The standby's present copy, which the next one replaces.
+    /// The standby's current copy, which the next copy replaces.
     Newest,
     Earlier,
-    /// Held, because the next copy has deleted most of the data.
+    /// Held because the next copy deleted most of the data.
     BeforeDeletion,
-    /// Held, because the operator has accepted an owner whose disk was set back.
+    /// Held because the operator accepted an owner whose disk was rolled back.
     BeforeSetBack,
-    /// Held, because a restore has replaced these files.
+    /// Held because a restore replaced these files.
     BeforeRestore,
 }
 
@@ -164,21 +165,21 @@ pub struct ErrandReport {
 pub enum ErrandState {
     /// The host has other work to finish first.
     Waiting,
-    /// It opens the repository, or waits for a copy that is under way.
+    /// The host is opening the repository, or waiting for a copy that is in progress.
     Opening,
-    /// It copies the present files: for a backup, or so that a restore can be undone.
+    /// The host is copying the current files, either for a backup or so that a restore can be undone.
     Copying,
     Uploading,
     /// The standby has a fresh copy.
     HandedOver,
     BackedUp(BackupResult),
-    /// It gets and verifies the moment of a restore.
+    /// The host is fetching and verifying the restore point.
     Fetching,
-    /// It has the moment, and waits for the workload's stop.
+    /// The host has verified the restore point, and is waiting for the workload to stop.
     Verified,
     Writing,
     Restored(RestoreResult),
-    /// The backup is stored, and restic checks the repository. Hosts report this from format level 5.
+    /// The backup is stored, and restic is checking the repository. Hosts report this from format level 5.
     Checking,
 }
 
@@ -191,13 +192,13 @@ impl KeptKind {
 }
 
 impl ArchivistView {
-    /// Whether the host needs its actors for this data, even if the data has no standby and no copy is kept there.
+    /// Whether the host must run its actors for this data, even if there is no standby and the host keeps no copies.
     #[must_use]
     pub const fn has_work(&self) -> bool {
         self.repository.is_some() || self.errand.is_some()
     }
 
-    /// Whether the workload has no data, so that its backups have nothing but images.
+    /// Whether the workload has no data, so that its backups contain only images.
     #[must_use]
     pub const fn has_only_images(&self) -> bool {
         self.roots.is_empty()
@@ -205,7 +206,7 @@ impl ArchivistView {
 }
 
 impl WorkloadRecord {
-    /// The node that has the data: its owner, or the only node that the workload may run on.
+    /// The node that holds the data: the owner, or the only node that the workload may run on.
     #[doc(hidden)]
     #[must_use]
     pub fn data_host(&self) -> Option<NodeId> {
@@ -216,21 +217,22 @@ impl WorkloadRecord {
         }
     }
 
-    /// The node that lists, begins and restores its backups: the one that has the data, or else one that has the images.
+    /// The node that lists, starts and restores the workload's backups. This is the data host if there is one, and
+    /// otherwise a node that has the images.
     #[doc(hidden)]
     #[must_use]
     pub fn backup_host(&self) -> Option<NodeId> {
         self.data_host().or_else(|| self.image_host())
     }
 
-    /// The same, unless that is changing or in doubt.
+    /// Like [`Self::backup_host`], but `None` while the host is changing or uncertain.
     pub(in crate::workload) fn settled_backup_host(&self) -> Option<NodeId> {
         let host = self.backup_host()?;
         let is_settled = self.ownership.as_ref().is_none_or(|ownership| ownership.rests_on(host));
         (is_settled && self.adoption_under_way().is_none()).then_some(host)
     }
 
-    /// The node on which a backup can begin now.
+    /// The node on which a backup can start now.
     pub(in crate::workload) fn host_for_backup(&self) -> Option<NodeId> {
         if self.restores.current.is_some() || self.restores.is_awaited || self.awaits_images_of_rollout() {
             None
@@ -239,7 +241,7 @@ impl WorkloadRecord {
         }
     }
 
-    /// The nodes from which a moment can be restored: the host of the backups, and those that get copies from it.
+    /// The nodes that may hold restore points: the backup host and the nodes that receive copies from it.
     #[doc(hidden)]
     #[must_use]
     pub fn hosts_of_copies(&self) -> Vec<NodeId> {

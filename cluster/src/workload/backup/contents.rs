@@ -1,6 +1,6 @@
-//! What a backup contains, and whether it has lost most of the data of the backup before it.
+//! Summarizes the contents of a backup, and detects when most of the data has been lost since the previous backup.
 //!
-//! The copier makes these checks for each copy to a standby. A workload on a single host has only its backups.
+//! The copier makes the same checks for each copy to a standby, but a workload on a single host has only its backups.
 
 use postroad_core::time::WallTime;
 use serde::{Deserialize, Serialize};
@@ -11,13 +11,14 @@ use crate::{
     workload::{archivist::stray_link::StrayLink, data::DataRoot},
 };
 
-/// Below this size, a loss of bytes counts only together with a loss of files. A status file may get much shorter.
+/// Below this size, a drop in bytes counts as a loss only if files were also lost. A status file may become much
+/// shorter.
 const LOSS_BYTES_MIN: u64 = 1 << 20;
 
-/// Below this number, a loss of files counts only together with a loss of bytes. Lock files come and go.
+/// Below this count, a drop in files counts as a loss only if bytes were also lost. Lock files come and go.
 const LOSS_FILES_MIN: u64 = 100;
 
-/// The most links out of the data that the log keeps for one workload, and the longest path of each.
+/// The maximum number of stray links that the log stores per workload, and the maximum length of their paths.
 pub const STRAY_LINKS_MAX: usize = 3;
 const LINK_BYTES_MAX: usize = 200;
 
@@ -32,9 +33,9 @@ pub struct Totals {
 pub struct RootSize {
     pub root: DataRoot,
     pub all: Totals,
-    /// Without the files that [`is_transient`] recognizes.
+    /// The totals excluding the files that [`is_transient`] recognizes.
     pub lasting: Totals,
-    /// Differs for another directory at the same path, such as the mount point of a disk that is not mounted.
+    /// Changes if a different directory is at the same path, such as the mount point of an unmounted disk.
     pub identity: u64,
 }
 
@@ -42,13 +43,13 @@ pub struct RootSize {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Contents {
     pub roots: Vec<RootSize>,
-    /// Some of the symbolic links whose targets are not in the backup.
+    /// A sample of the symbolic links whose targets are not in the backup.
     pub stray_links: Vec<StrayLink>,
-    /// The run of the previous backup, as the host's own disk records it.
+    /// The run of the previous backup, as recorded on the host's own disk.
     pub previous_run: Option<Version>,
 }
 
-/// A backup with which later ones are compared.
+/// A backup that later backups are compared with.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Baseline {
     pub snapshot: String,
@@ -58,29 +59,30 @@ pub struct Baseline {
     pub contents: Contents,
 }
 
-/// The last backup before a loss of data. Retention keeps it until the operator releases it, or the data is back.
+/// The last backup before a data loss. Retention keeps it until the operator releases it or the data is recovered.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HeldBackup {
     pub backup: Baseline,
-    /// When the loss was found.
+    /// When the loss was detected.
     pub since: WallTime,
     pub loss: DataLoss,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum DataLoss {
-    /// A root lost most of its data. Without a root, all of them together did, as after the renaming of a volume.
+    /// A root lost most of its data. `root` is `None` if only the total over all roots shrank, for example after a
+    /// volume was renamed.
     Shrunk { root: Option<DataRoot>, before: Totals, after: Totals },
-    /// A much smaller directory is in the place of a root.
+    /// A root was replaced by a much smaller directory.
     Replaced { root: DataRoot, before: Totals, after: Totals },
-    /// The host's disk returned to a state from before the previous backup.
+    /// The host's disk was rolled back to a state from before the previous backup.
     SetBack,
 }
 
-/// Whether a database truncates or deletes this file in routine work. `path` is relative to its root.
+/// Whether a database routinely truncates or deletes this file. `path` is relative to its root.
 ///
-/// Such files are backed up like all others. They are only left out of the comparison, since they can be far larger than
-/// the data itself, and sizes alone cannot tell a checkpoint from a deletion.
+/// Such files are backed up like any other. They are only excluded from the comparison, because they can be far larger
+/// than the data itself, and sizes alone cannot distinguish a checkpoint from a deletion.
 #[must_use]
 pub fn is_transient(path: &str) -> bool {
     const DIRECTORIES: [&str; 8] =
@@ -111,12 +113,12 @@ impl Totals {
     }
 }
 
-/// Each argument has the totals of all files, and of the lasting ones.
+/// Whether most of the data was lost. Each argument holds the totals of all files and of the non-transient files.
 fn has_lost_most([all_before, before]: [Totals; 2], [all_after, after]: [Totals; 2]) -> bool {
     let is_emptied = all_before.bytes > 0 && all_after.files == 0;
     let has_lost_files = after.files.saturating_mul(2) < before.files;
     let has_lost_bytes = after.bytes.saturating_mul(2) < before.bytes;
-    // A vacuum can halve a database, so bytes alone count only if less than a tenth is left.
+    // A vacuum can halve a database, so a drop in bytes alone counts only if less than a tenth is left.
     let has_collapsed = after.bytes.saturating_mul(10) < before.bytes && before.bytes >= LOSS_BYTES_MIN;
     is_emptied || has_collapsed || (has_lost_files && (has_lost_bytes || before.files >= LOSS_FILES_MIN))
 }
@@ -151,7 +153,7 @@ impl Contents {
         self.roots.iter().find(|size| size.root == *root)
     }
 
-    /// Bounds a host's report, and keeps only what concerns the workload's roots.
+    /// Limits the size of a host's report, and drops anything that is not about the workload's roots.
     pub(in crate::workload) fn sanitized(self, roots: &[DataRoot]) -> Self {
         let sizes = roots.iter().filter_map(|root| self.size_of(root).cloned()).collect();
         let links = self.stray_links.into_iter().filter(|link| roots.contains(&link.root)).take(STRAY_LINKS_MAX);
@@ -165,15 +167,15 @@ impl Contents {
 }
 
 impl Baseline {
-    /// What this backup has lost since an earlier one. `is_in_place` means that the data has had no other source than
-    /// its own disk since then: no copy from another host, and no restore.
+    /// Returns the data loss since an earlier backup, if any. `is_in_place` means that the data has stayed on its own
+    /// disk since then, with no copy from another host and no restore.
     #[must_use]
     pub fn loss_since(&self, earlier: &Self, is_in_place: bool) -> Option<DataLoss> {
         let is_same_disk = is_in_place && self.node == earlier.node;
         for before in &earlier.contents.roots {
             let Some(after) = self.contents.size_of(&before.root) else { continue };
             let root = before.root.clone();
-            // A database initializes an empty directory again, and may then have as many files as before.
+            // A database reinitializes an empty directory, and may then have as many files as before.
             let has_halved = after.lasting.bytes.saturating_mul(2) < before.lasting.bytes
                 || after.all.bytes.saturating_mul(2) < before.all.bytes;
             if is_same_disk && after.identity != before.identity && has_halved {
@@ -194,12 +196,13 @@ impl Baseline {
 }
 
 impl HeldBackup {
-    /// Whether a later backup has the data again, as after a restore or once the disk is mounted.
+    /// Whether a later backup contains the data again, for example after a restore or after the disk was mounted.
     #[must_use]
     pub fn is_superseded_by(&self, later: &Contents) -> bool {
         let is_back = |held: &RootSize| {
             let Some(size) = later.size_of(&held.root) else { return false };
-            // If the data is mostly a log, as with Redis, an empty database has as many lasting bytes as a full one.
+            // If the data is mostly a log, as with Redis, an empty database has as many non-transient bytes as a full
+            // one.
             let is_mostly_log = held.lasting.bytes < held.all.bytes / 2;
             size.lasting.has_regained(held.lasting) && (!is_mostly_log || size.all.has_regained(held.all))
         };

@@ -1,4 +1,4 @@
-//! The snapshots of one repository: their order, and which of them retention removes.
+//! Orders the snapshots of one repository, and applies the retention policy to them.
 
 use core::time::Duration;
 use std::{
@@ -13,43 +13,43 @@ use crate::id::Version;
 
 const DAY_MS: u64 = 24 * 3_600_000;
 
-/// Every snapshot is kept for this long before the newest one.
+/// All snapshots within this time before the newest snapshot are kept.
 const KEEP_ALL_WITHIN: Duration = Duration::from_hours(48);
 
-/// A time that is further ahead than this comes from a wrong clock, and not from the usual skew between hosts.
+/// A timestamp further in the future than this indicates a wrong clock rather than normal clock skew.
 const SKEW_MAX: Duration = Duration::from_hours(1);
 
-/// Numbers the day, the week or the month of a day since 1970.
+/// Maps a day since 1970 to the number of its day, week or month.
 type Period = fn(u64) -> u64;
 
-/// The last snapshot is kept of this many days, weeks and months that have one.
+/// The number of days, weeks and months for which the last snapshot is kept. Only periods with a snapshot count.
 const KEEP_LAST_OF: [(usize, Period); 3] = [(7, |day| day), (4, week_of), (6, month_of)];
 
-/// A backup, as its repository lists it. Whoever has the repository's password can forge all of this.
+/// A backup as listed by its repository. Anyone with the repository's password can forge all of these fields.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Snapshot {
     pub id: String,
     pub taken: WallTime,
-    /// The size of the data. Unknown for a snapshot of release 0.4.0 that restic before 0.17 made.
+    /// The size of the data. Unknown if release 0.4.0 made the snapshot with a restic version before 0.17.
     pub bytes: Option<u64>,
     pub files: Option<u64>,
-    /// The log entry that started it, which orders a cluster's snapshots whatever its clocks said. Release 0.4.0 did not
-    /// record this.
+    /// The log entry that started the backup. This orders a cluster's snapshots independently of its clocks. Release
+    /// 0.4.0 did not record it.
     pub run: Option<Version>,
-    /// The cluster that wrote it, from format level 5.
+    /// The cluster that wrote the snapshot. Recorded from format level 5.
     pub cluster: Option<ClusterId>,
-    /// Whether it belongs to another cluster, so that it is restored only by its id.
+    /// Whether the snapshot belongs to another cluster, in which case it can only be restored by its id.
     pub is_foreign: bool,
 }
 
-/// Whether a time was read from a clock that was ahead.
+/// Whether a timestamp came from a clock that was running ahead.
 #[must_use]
 pub fn is_future_dated(time: WallTime, now: WallTime) -> bool {
     time.since(now) > SKEW_MAX
 }
 
-/// The positions of the longest sequence of snapshots whose times rise and are not in the future. Of two such
-/// sequences, the one with the later snapshots wins, because the clock was corrected for those.
+/// Returns the indexes of the longest subsequence of snapshots whose times are in order and not in the future. Ties go
+/// to the sequence with the later snapshots, because those were made after the clock was corrected.
 fn correctly_dated(snapshots: &[Snapshot], now: WallTime) -> BTreeSet<usize> {
     // For each length, the last position of the best sequence so far.
     let mut ends: Vec<usize> = Vec::new();
@@ -68,8 +68,8 @@ fn correctly_dated(snapshots: &[Snapshot], now: WallTime) -> BTreeSet<usize> {
     successors(ends.last().copied(), |position| previous[*position]).collect()
 }
 
-/// Sorts one cluster's snapshots in the order in which they were made. A snapshot whose time contradicts that order gets
-/// the nearest time that fits.
+/// Sorts one cluster's snapshots in creation order. If a snapshot's time contradicts that order, it is adjusted to the
+/// nearest consistent time.
 #[must_use]
 pub fn in_order(snapshots: Vec<Snapshot>, now: WallTime) -> Vec<Snapshot> {
     let (mut ordered, unnumbered): (Vec<_>, Vec<_>) =
@@ -108,7 +108,7 @@ const fn week_of(day: u64) -> u64 {
     (day + 3) / 7
 }
 
-/// Counts in years that start in March, so that the leap day comes last.
+/// Returns the month number of a day. Years start in March here, so that the leap day comes last.
 const fn month_of(day: u64) -> u64 {
     let since_year_zero = day + 719_468;
     let era = since_year_zero / 146_097;
@@ -118,13 +118,14 @@ const fn month_of(day: u64) -> u64 {
     (era * 400 + year) * 12 + (5 * day_of_year + 2) / 153
 }
 
-/// The ids of the snapshots to remove after the backup `newest`.
+/// Returns the ids of the snapshots to remove after the backup `newest`.
 ///
-/// This is restic's `--keep-within=2d --keep-daily=7 --keep-weekly=4 --keep-monthly=6`, which cannot spare a snapshot
-/// by its id. It does not depend on the current time, so a wrong clock cannot make everything look old.
+/// This reimplements restic's `--keep-within=2d --keep-daily=7 --keep-weekly=4 --keep-monthly=6`, because restic cannot
+/// exempt a snapshot by its id. It does not depend on the current time, so a wrong clock cannot make every snapshot
+/// look old.
 #[must_use]
 pub fn expired(snapshots: &[Snapshot], newest: &str, held: Option<&str>) -> Vec<String> {
-    // The periods count by the recorded times. Corrected times can put the snapshots of many nights into one day.
+    // Assign periods by the recorded times, because the corrected times can put many nights' snapshots into one day.
     let days: BTreeMap<&str, u64> =
         snapshots.iter().map(|snapshot| (&*snapshot.id, snapshot.taken.0 / DAY_MS)).collect();
     let snapshots = in_order(snapshots.to_vec(), WallTime(u64::MAX));
@@ -140,7 +141,7 @@ pub fn expired(snapshots: &[Snapshot], newest: &str, held: Option<&str>) -> Vec<
                 kept.insert(&snapshot.id);
             }
         }
-        // Until there is a snapshot for every period, the oldest stands in for the missing ones.
+        // Until every period has a snapshot, also keep the oldest snapshot.
         if periods.len() < count {
             kept.extend(past.first().map(|oldest| &oldest.id));
         }
@@ -192,7 +193,7 @@ mod tests {
         assert_eq!(expired(&snapshots, "00000364", None), ["00000010"]);
     }
 
-    /// The snapshot of a night, made while the clock was off by some days.
+    /// A nightly snapshot, made while the clock was off by `error` days.
     fn misdated(day: u64, error: i64) -> Snapshot {
         let taken = WallTime(on_day(day).taken.0.strict_add_signed(error * 86_400_000));
         Snapshot { taken, run: Some(Version(day)), ..on_day(day) }

@@ -1,9 +1,10 @@
-//! What a workload without data has to back up: its images that no registry has.
+//! Backups of a workload without data, which contain the images that are not available from any registry.
 
 use crate::{id::NodeId, workload::record::WorkloadRecord};
 
 impl WorkloadRecord {
-    /// Whether it has something that only a backup can bring back: data, or an image that no registry has.
+    /// Whether the workload has something that only a backup can recover: data, or an image that is not in any
+    /// registry.
     #[doc(hidden)]
     #[must_use]
     pub fn needs_backups(&self) -> bool {
@@ -17,13 +18,13 @@ impl WorkloadRecord {
         images.any(|image| image.upstream.is_none())
     }
 
-    /// The node that backs up and restores its images, if it has no data.
+    /// The node that backs up and restores the workload's images, if the workload has no data.
     pub(in crate::workload) fn image_host(&self) -> Option<NodeId> {
         let host = self.backups.image_host?;
         if self.has_data() { None } else { Some(host) }
     }
 
-    /// Whether a backup of its images has to wait, because their host may not have those of a new revision yet.
+    /// Whether an image backup has to wait for a rollout, because the host may not have the new revision's images yet.
     #[doc(hidden)]
     #[must_use]
     pub fn awaits_images_of_rollout(&self) -> bool {
@@ -31,8 +32,8 @@ impl WorkloadRecord {
         is_rolling_out && self.is_wanted() && !self.has_data()
     }
 
-    /// Whether a new backup has to wait for an update. It would otherwise contain the images of a revision that may fail
-    /// its trial, and not those of the revision that the workload then returns to.
+    /// Whether a new backup has to wait for an update. Otherwise it would contain the images of a revision that may
+    /// fail its trial, instead of the images of the revision that the workload would roll back to.
     #[doc(hidden)]
     #[must_use]
     pub fn awaits_end_of_update(&self) -> bool {

@@ -1,4 +1,5 @@
-//! Which cluster wrote a snapshot. Several clusters may share a location, as during the rehearsal of a restore.
+//! Tracks which cluster wrote each snapshot. Several clusters may share a location, for example during a restore
+//! rehearsal.
 
 use core::{fmt, str::FromStr};
 use std::collections::BTreeMap;
@@ -8,40 +9,40 @@ use serde::{Deserialize, Serialize};
 
 use super::history::{Snapshot, in_order};
 
-/// The most restores in a row whose earlier snapshots a cluster still inherits.
+/// The maximum number of consecutive restores across which a cluster inherits snapshots.
 const ANCESTORS_MAX: usize = 16;
 
-/// How many digits of an authority's fingerprint identify it.
+/// The number of fingerprint digits that identify an authority.
 const AUTHORITY_DIGITS: usize = 16;
 
-/// Identifies a cluster. A restored cluster has the authority of the original, but counts as a new one.
+/// Identifies a cluster. A restored cluster has the same authority as the original, but gets a new id.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ClusterId {
     authority: String,
-    /// When it was restored, or the epoch for the original.
+    /// When the cluster was restored, or the Unix epoch for the original cluster.
     restored: WallTime,
 }
 
-/// Whose snapshots a cluster treats as its own.
+/// Determines which snapshots a cluster treats as its own.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Lineage {
-    /// When this cluster was restored, or the epoch for the original.
+    /// When this cluster was restored, or the Unix epoch for the original cluster.
     pub restored: WallTime,
-    /// When it reached format level 5. It wrote snapshots without a cluster's id until then.
+    /// When this cluster reached format level 5. Until then, it wrote snapshots without a cluster id.
     pub untagged_until: Option<WallTime>,
-    /// The clusters from which it was restored, the oldest first.
+    /// The clusters that this cluster was restored from, oldest first.
     pub ancestors: Vec<Ancestor>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Ancestor {
-    /// When that cluster was restored. `None` stands for the snapshots without a cluster's id.
+    /// When the ancestor was restored. `None` represents the snapshots without a cluster id.
     pub restored: Option<WallTime>,
-    /// Its snapshots are inherited up to this time.
+    /// The ancestor's snapshots are inherited up to this time.
     pub until: WallTime,
 }
 
-/// A cluster's view of a repository that others may write to.
+/// A cluster's view of a repository that other clusters may also write to.
 #[derive(Clone, Debug)]
 pub struct Writer {
     pub id: ClusterId,
@@ -49,7 +50,7 @@ pub struct Writer {
 }
 
 impl ClusterId {
-    /// `fingerprint` is that of the cluster's authority, in hexadecimal.
+    /// Creates an id from the hexadecimal fingerprint of the cluster's authority and the time of its restore.
     #[must_use]
     pub fn new(fingerprint: &str, restored: WallTime) -> Self {
         Self { authority: fingerprint.chars().take(AUTHORITY_DIGITS).collect(), restored }
@@ -74,7 +75,7 @@ impl FromStr for ClusterId {
 impl Lineage {
     /// The lineage of a cluster that reaches level 5 at `now`. `restored` is the time of its latest restore.
     pub(crate) fn of_upgraded(now: WallTime, restored: Option<WallTime>) -> Self {
-        // It may come from an old backup of a cluster that had already reached level 5.
+        // The cluster may have been restored from an old backup of a cluster that later reached level 5.
         let original = restored.map(|until| Ancestor { restored: Some(WallTime(0)), until });
         Self {
             restored: restored.unwrap_or_default(),
@@ -83,7 +84,7 @@ impl Lineage {
         }
     }
 
-    /// Makes this the lineage of a cluster that is restored at `now`.
+    /// Updates the lineage for a cluster that is restored at `now`.
     pub(crate) fn branch(&mut self, now: WallTime) {
         if let Some(until) = self.untagged_until.take() {
             self.ancestors.push(Ancestor { restored: None, until });
@@ -95,7 +96,8 @@ impl Lineage {
 }
 
 impl Writer {
-    /// Whether this cluster wrote the snapshot. Retention removes no other, since their clusters may still run.
+    /// Whether this cluster wrote the snapshot. Retention never removes other clusters' snapshots, because those
+    /// clusters may still be running.
     #[must_use]
     pub fn has_written(&self, snapshot: &Snapshot) -> bool {
         match &snapshot.cluster {
@@ -112,8 +114,8 @@ impl Writer {
         self.lineage.ancestors.iter().any(|ancestor| ancestor.restored == restored && snapshot.taken <= ancestor.until)
     }
 
-    /// Sorts the snapshots, the oldest first, and marks those of other clusters. A cluster that has none of its own uses
-    /// them all, and marks none.
+    /// Sorts the snapshots oldest first, and marks those from other clusters as foreign. A cluster with no snapshots of
+    /// its own marks none, and can use all of them.
     #[must_use]
     pub fn arrange(&self, snapshots: Vec<Snapshot>, now: WallTime) -> Vec<Snapshot> {
         let (own, others): (Vec<_>, Vec<_>) =
@@ -136,10 +138,10 @@ fn by_cluster(snapshots: Vec<Snapshot>) -> BTreeMap<Option<ClusterId>, Vec<Snaps
     series
 }
 
-/// The snapshot of a cluster's state from which `recover` restores the cluster with this authority.
+/// Selects the snapshot of the cluster state that `recover` uses to restore the cluster with this authority.
 ///
-/// A restored cluster succeeds the one before it only if that one made no backup after the restore. Otherwise both ran
-/// at the same time, and the restored one was a rehearsal.
+/// A restored cluster supersedes its predecessor only if the predecessor made no backup after the restore. Otherwise
+/// both were running at the same time, and the restore was a rehearsal.
 #[must_use]
 pub fn latest_for_recovery(snapshots: Vec<Snapshot>, fingerprint: &str, now: WallTime) -> Option<Snapshot> {
     let original = ClusterId::new(fingerprint, WallTime(0));
@@ -167,12 +169,13 @@ mod tests {
 
     const NOW: WallTime = WallTime(1_000);
 
-    /// Its id is its time. An empty `cluster` stands for a snapshot of release 0.4.0.
+    /// Creates a snapshot whose id is its time. An empty `cluster` represents a snapshot from release 0.4.0.
     fn snapshot(cluster: &str, taken: u64) -> Snapshot {
         Snapshot { id: taken.to_string(), taken: WallTime(taken), cluster: cluster.parse().ok(), ..Snapshot::default() }
     }
 
-    /// Production `aa` was upgraded at 15. It was rehearsed by a restore at 25, and by the new cluster `bb`.
+    /// The production cluster `aa` was upgraded at 15. There were two rehearsals: a restore at 25, and a new cluster
+    /// `bb`.
     fn shared_repository() -> Vec<Snapshot> {
         [("", 10), ("aa-0", 20), ("aa-25", 30), ("aa-0", 40), ("aa-25", 50), ("bb-0", 60)]
             .map(|(cluster, taken)| snapshot(cluster, taken))

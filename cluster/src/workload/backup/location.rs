@@ -1,4 +1,5 @@
-//! Where backups may go, and which variables restic may get. Hosts check both again before they run it.
+//! Validates backup locations, and lists the environment variables that restic may receive. Hosts check both again
+//! before they run restic.
 
 use crate::{
     id::Name,
@@ -7,12 +8,14 @@ use crate::{
     workload::limits::SETTING_PATH_BYTES_MAX,
 };
 
-/// restic's backends that need nothing but variables. `sftp` and `rclone` start other programs with the node's rights,
-/// and need their keys on every host. `rest` could also name a Unix socket of the host.
+/// The restic backends that can be configured entirely through environment variables.
+///
+/// `sftp` and `rclone` are excluded because they start other programs with the node's privileges, and need keys on
+/// every host. `rest` is limited to HTTP and HTTPS, because it could otherwise address a Unix socket on the host.
 const SCHEMES: [&str; 6] = ["s3:", "b2:", "azure:", "swift:", "rest:http://", "rest:https://"];
 
-/// The variables of those backends that hold values. Those that name a file or a command are left out, because they
-/// would let the control plane read or run anything on a host that limits its users.
+/// The allowed variables of those backends, which all hold plain values. Variables that refer to a file or a command
+/// are excluded, because they would let the control plane read or run anything on a host that restricts its users.
 pub const VARIABLES: &[&str] = &[
     "AWS_ACCESS_KEY_ID",
     "AWS_SECRET_ACCESS_KEY",
@@ -48,7 +51,7 @@ pub const VARIABLES: &[&str] = &[
     "ST_USER",
 ];
 
-/// Refuses a location that restic could not use on every host, or that has a password in it.
+/// Rejects a location that restic could not use on every host, or that contains a password.
 ///
 /// # Errors
 /// `BACKUP_LOCATION_INVALID`.
@@ -56,7 +59,8 @@ pub fn check(location: &str) -> Result<(), Refusal> {
     let refuse = |found: String, hint: &str| Err(Refusal::new(code::BACKUP_LOCATION_INVALID, found, hint));
     let address = location.split_once("://").map_or("", |(_, rest)| rest.split('/').next().unwrap_or_default());
     if address.contains('@') {
-        // The location is shown in `status` and in the audit, so it is not repeated here.
+        // Reject credentials because the location appears in `status` and in the audit log. Do not echo them in the
+        // error.
         let hint = "Leave that out, and give RESTIC_REST_USERNAME and RESTIC_REST_PASSWORD in the file of --env-file";
         return refuse("the location of the backups has a user or a password in it".to_owned(), hint);
     }
@@ -73,7 +77,7 @@ pub fn check(location: &str) -> Result<(), Refusal> {
     )
 }
 
-/// restic's name for the repository of a workload, or for that of the cluster.
+/// The restic repository path for a workload, or for the cluster if `workload` is `None`.
 #[must_use]
 pub fn repository(location: &str, workload: Option<&Name>) -> String {
     let name = workload.map_or_else(|| "cluster".to_owned(), |workload| format!("workload-{workload}"));

@@ -1,6 +1,6 @@
-//! Which revision of a workload wrote the data in each restore point.
+//! Tracks which revision of a workload wrote the data in each restore point.
 //!
-//! This is recorded in the log, because a stolen host can forge everything in a workload's repository.
+//! This is recorded in the log, because a stolen host can forge anything in a workload's repository.
 
 use std::collections::BTreeSet;
 
@@ -13,16 +13,17 @@ use crate::{
     workload::{limits::RECORDED_BACKUPS_MAX, revision::History},
 };
 
-/// The number of digits with which restic shows a snapshot's id.
+/// The number of digits in restic's short snapshot ids.
 const ID_DIGITS: usize = 8;
 
-/// The revisions of the newest backup and of the one before it are kept, in case the newest turns out to be damaged.
+/// The number of most recently backed-up revisions to keep. The second is kept in case the newest backup turns out to
+/// be damaged.
 const PINNED_REVISIONS: usize = 2;
 
 /// A successful backup, and the revision that was running when it was made.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RecordedBackup {
-    /// The first digits of restic's id.
+    /// The first digits of restic's snapshot id.
     pub id: String,
     pub taken: WallTime,
     pub bytes: u64,
@@ -62,8 +63,8 @@ impl WorkloadBackups {
 }
 
 impl History {
-    /// From when each revision was the current one, oldest first. A revision that was never proven counts as its rollback
-    /// target, because nothing can return to it.
+    /// Returns the time at which each revision became current, oldest first. A revision that was never proven is
+    /// reported as its rollback target, because the workload can never return to it.
     #[doc(hidden)]
     #[must_use]
     pub fn timeline(&self) -> Vec<(WallTime, u32)> {

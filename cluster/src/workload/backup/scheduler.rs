@@ -1,7 +1,8 @@
-//! The leader's part in backups: it begins them when they are due, and writes their results into the log.
+//! The backup scheduler, which runs on the leader. It starts backups when they are due, and records their results in
+//! the log.
 //!
-//! Whether a backup is due follows from the log and the time alone. So a new leader goes on where the last one has
-//! stopped, and a night that was missed is made up for at once.
+//! Whether a backup is due depends only on the log and the time. A new leader therefore resumes where the previous one
+//! stopped, and a missed nightly backup runs immediately.
 
 use core::time::Duration;
 use std::collections::{BTreeMap, BTreeSet};
@@ -25,29 +26,30 @@ use crate::{
 
 const DAY_MS: u64 = 24 * 3_600_000;
 
-/// How often the scheduler looks for backups that are due, and for hosts that have fallen silent.
+/// How often the scheduler checks for due backups and unresponsive hosts.
 const LOOK_INTERVAL: Duration = Duration::from_secs(20);
 
-/// The wait after a proposal, which keeps one that fails from being repeated in a loop.
+/// The delay after each proposal, which prevents a failing proposal from being retried in a tight loop.
 const AFTER_PROPOSAL: Duration = Duration::from_secs(1);
 
-/// Each password needs a key that the control nodes store, so a proposal waits for only a few.
+/// The maximum number of passwords in one proposal. It is small because the proposal has to wait until the control
+/// nodes have stored a key for each password.
 const PASSWORDS_PER_PROPOSAL: usize = 16;
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Scheduler {
     pub is_leader: bool,
-    /// Nothing while backups are off.
+    /// `None` while backups are disabled.
     pub agreed: Option<Agreed>,
-    /// What was last heard of each run.
+    /// The latest report on each run.
     heard: BTreeMap<Name, Heard>,
     is_proposing: bool,
     is_backing_up_cluster: bool,
-    /// Nothing is begun or proposed before this time.
+    /// Nothing is started or proposed before this time.
     rests_until: MonotonicTime,
 }
 
-/// What the scheduler needs of the agreed state.
+/// The part of the replicated state that the scheduler needs.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Agreed {
     pub settings: Version,
@@ -57,11 +59,11 @@ pub struct Agreed {
     pub workloads: BTreeMap<Name, Subject>,
 }
 
-/// A workload with data, or with images that no registry has.
+/// A workload that needs backups, because it has data or images that are not in any registry.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Subject {
     pub made: WallTime,
-    /// The node that makes its backups. Nothing while that is in question, or during a restore or an update.
+    /// The node that makes the backups. `None` while that is uncertain, or during a restore or an update.
     pub host: Option<NodeId>,
     pub has_password: bool,
     pub log: BackupLog,
@@ -71,7 +73,7 @@ pub struct Subject {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 struct Heard {
     run: BackupRun,
-    /// When the run's node has last reported on it, or else when this leader has learned of it.
+    /// When the run's node last reported on it, or when this leader learned of the run if there has been no report.
     at: MonotonicTime,
     state: Option<ErrandState>,
 }
@@ -88,7 +90,7 @@ pub enum Event {
         from: NodeId,
         errands: BTreeMap<Name, ErrandReport>,
     },
-    /// [`Effect::Propose`] or [`Effect::MakePasswords`] has ended, with or without success.
+    /// [`Effect::Propose`] or [`Effect::MakePasswords`] has finished, whether or not it succeeded.
     ProposalDone,
     /// [`Effect::BackUpCluster`] has ended, and its result was proposed.
     ClusterDone,
@@ -107,14 +109,14 @@ pub enum Effect {
     },
     /// Back up the cluster's state from this node, and propose the result.
     BackUpCluster,
-    /// Send [`Event::Timer`] after this time, in place of any earlier request.
+    /// Send [`Event::Timer`] after this time, replacing any earlier request.
     WakeAfter {
         after: Duration,
     },
 }
 
 impl Agreed {
-    /// `time` is the cluster's time.
+    /// Extracts the scheduler's state, or returns `None` if backups are disabled. `time` is the cluster time.
     #[must_use]
     pub fn of(records: &WorkloadRecords, time: WallTime) -> Option<Self> {
         let settings = records.backups.settings.as_ref()?;
@@ -140,14 +142,15 @@ impl Agreed {
     }
 }
 
-/// A time from the log, or the epoch if `node reset-time` has set the cluster's time back to before it.
+/// Returns `logged`, or the Unix epoch if `node reset-time` has set the cluster time back to before it.
 #[must_use]
 pub fn unless_reset(logged: WallTime, time: WallTime) -> WallTime {
     if logged > time { WallTime(0) } else { logged }
 }
 
 impl BackupLog {
-    /// The log without the tries that ended after the cluster's time. The next backup must not wait for their dates.
+    /// Returns the log without the attempts that ended after the cluster time, so that their future dates do not delay
+    /// the next backup.
     #[must_use]
     pub fn as_of(&self, time: WallTime) -> Self {
         let mut log = self.clone();
@@ -157,7 +160,7 @@ impl BackupLog {
     }
 }
 
-/// When the next backup to a repository is due. No night before `since` is made up for.
+/// Returns when the next backup to a repository is due. Nightly backups that were missed before `since` are ignored.
 #[must_use]
 pub fn next_due(log: &BackupLog, since: WallTime, minute_of_day: u32) -> WallTime {
     if log.requested.is_some() {
@@ -178,7 +181,7 @@ impl Behavior for Scheduler {
     type Effect = Effect;
 
     fn on(&mut self, turn: Turn, event: Event, effects: &mut Vec<Effect>) {
-        // Reports come often, and must not put the timer off.
+        // Reports arrive frequently, and must not keep postponing the timer.
         let sets_timer = !matches!(event, Event::Reported { .. });
         match event {
             Event::LeadershipChanged { is_leader } if is_leader == self.is_leader => return,
@@ -213,7 +216,7 @@ impl Behavior for Scheduler {
 }
 
 impl Scheduler {
-    /// A node is believed only about the runs that are its own.
+    /// Records a node's reports. Reports about runs that are not assigned to that node are ignored.
     fn note_report(&mut self, now: MonotonicTime, from: NodeId, errands: BTreeMap<Name, ErrandReport>) {
         for (name, report) in errands {
             if let Some(heard) = self.heard.get_mut(&name)
@@ -279,7 +282,7 @@ impl Scheduler {
     }
 }
 
-/// The backups that are due, those that have waited longest first. A host begins one at a time.
+/// Selects the due backups to start, most overdue first. Each host gets only one at a time.
 fn runs_to_begin(agreed: &Agreed, now: WallTime) -> Vec<Name> {
     let runs = || agreed.workloads.values().filter_map(|subject| subject.run);
     let mut busy: BTreeSet<NodeId> = runs().map(|run| run.node()).collect_set();

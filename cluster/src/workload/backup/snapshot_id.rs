@@ -1,6 +1,6 @@
-//! restic's ids of snapshots.
+//! Validates and compares restic snapshot ids.
 
-/// Whether a text can be restic's id of a snapshot. Any other could be taken for an option.
+/// Whether `text` is a valid restic snapshot id. restic could interpret other text as a command-line option.
 #[must_use]
 pub fn is_snapshot_id(text: &str) -> bool {
     (8..=64).contains(&text.len()) && text.bytes().all(|letter| letter.is_ascii_hexdigit())

@@ -9,7 +9,8 @@ use crate::{
     workload::limits::{DATA_REASON_BYTES_MAX, VERIFY_DAYS_DEFAULT, VERIFY_DAYS_MAX},
 };
 
-/// The most snapshots and pack files that the log lists for one repository. Retention keeps about 20 snapshots.
+/// The maximum number of snapshots, and of pack files, that the log lists for one repository. Retention keeps about 20
+/// snapshots.
 const LISTED_MAX: usize = 64;
 
 /// The part of the data that one check reads, as in restic's `--read-data-subset=NUMBER/COUNT`.
@@ -33,9 +34,9 @@ pub enum CheckOutcome {
 pub struct Damage {
     /// restic's first error.
     pub reason: String,
-    /// The snapshots that refer to data which the repository does not have.
+    /// The snapshots that refer to data which is missing from the repository.
     pub incomplete: Vec<String>,
-    /// The pack files whose content is wrong. Any snapshot may depend on them.
+    /// The pack files with corrupt contents. Any snapshot may depend on them.
     pub corrupt_packs: Vec<String>,
     /// Whether `incomplete` lists every affected snapshot, so that the others can be restored.
     pub is_located: bool,
@@ -46,11 +47,11 @@ pub struct Damage {
 pub struct Verification {
     /// When a check last passed.
     pub passed: Option<WallTime>,
-    /// Counts the checks that read their part, and so selects the next part.
+    /// The number of checks that have read their part, which determines the next part.
     pub parts_read: u32,
     /// Why the latest check could not run.
     pub skipped: Option<String>,
-    /// Stays until a check passes.
+    /// The damage that was found. It is cleared when a check passes.
     pub damage: Option<OpenDamage>,
     /// Whether the operator has allowed the next backup to delete damaged pack files and snapshots.
     pub is_repair_requested: bool,
@@ -58,7 +59,7 @@ pub struct Verification {
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OpenDamage {
-    /// When it was first found.
+    /// When the damage was first detected.
     pub since: WallTime,
     /// The part that the latest check read.
     pub part: Option<DataPart>,
@@ -84,7 +85,7 @@ impl Damage {
         self.incomplete.iter().any(|damaged| is_same_snapshot(damaged, snapshot))
     }
 
-    /// Bounds a host's report. The ids end up on restic's command line.
+    /// Validates a host's report and limits its size, because the ids end up on restic's command line.
     fn sanitized(mut self) -> Self {
         let reported = self.incomplete.len();
         for ids in [&mut self.incomplete, &mut self.corrupt_packs] {
@@ -100,8 +101,8 @@ impl Damage {
 impl Verification {
     /// The part that the next check reads.
     ///
-    /// Only a read finds a corrupt pack file. Its part is therefore read again until it is intact, because a check of
-    /// another part would pass and close the alert.
+    /// A corrupt pack file is only detected when it is read. Its part is therefore reread until it is intact, because a
+    /// check of another part would pass and close the alert.
     #[must_use]
     pub fn next_part(&self, verify_days: Option<u32>) -> Option<DataPart> {
         match &self.damage {

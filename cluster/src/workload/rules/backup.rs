@@ -1,4 +1,4 @@
-//! Backups: turned on and off, asked for, begun and ended.
+//! The rules for enabling, disabling, requesting, starting and finishing backups.
 
 use postroad_core::{level::Level, time::WallTime};
 
@@ -100,7 +100,7 @@ pub(super) fn backups_off() -> Refusal {
 }
 
 fn set(records: &mut WorkloadRecords, entry: Entry, target: BackupTarget) -> Result<Applied, Refusal> {
-    // A command that is sent again after a lost answer gets the same answer.
+    // Be idempotent, because a client resends the command if the response is lost.
     if records.backups.settings.as_ref().is_some_and(|settings| settings.target == target) {
         return Ok(Applied::Unchanged);
     }
@@ -110,7 +110,8 @@ fn set(records: &mut WorkloadRecords, entry: Entry, target: BackupTarget) -> Res
         return Err(Refusal::new(code::BACKUP_LOCATION_INVALID, found, "Give one such as: --at 02:30"));
     }
     let audit = format!("backups go to {}", target.location);
-    // The location or the key may be another, so no earlier backup counts, and missing repositories are made.
+    // The location or the key may have changed, so forget the last backup. This also lets hosts create missing
+    // repositories.
     let location = target.location.trim_end_matches('/');
     let current = records.backups.settings.as_ref();
     if current.is_some_and(|settings| settings.target.location.trim_end_matches('/') == location) {
@@ -131,7 +132,7 @@ fn forget_all(records: &mut WorkloadRecords) {
     }
 }
 
-/// Like [`forget_all`], but keeps what is known about the content of the repositories. New credentials or another time
+/// Like [`forget_all`], but keeps what is known about the repositories' contents. Changing the credentials or the time
 /// of day must not close an alert.
 fn forget_runs(records: &mut WorkloadRecords) {
     let findings = |log: &BackupLog| BackupLog {
@@ -182,7 +183,7 @@ fn request(records: &mut WorkloadRecords, entry: Entry, workload: Option<&Name>)
         return Err(Refusal::new(code::DATA_NO_COPY, found, hint));
     }
     known.backups.log.requested = Some(entry.version);
-    // A restored cluster must know the workload, and the images that its backup has.
+    // Also back up the cluster, because a restored cluster must know the workload and the images in its backup.
     records.backups.cluster.requested = Some(entry.version);
     Ok(Applied::audited(format!("a backup of workload {name} is asked for")))
 }
@@ -229,7 +230,8 @@ fn advance(known: &mut WorkloadRecord, entry: Entry, step: BackupStep, verify_da
     }
 }
 
-/// Records the revision of a backup that has just succeeded. Any change of the revision would have ended its run.
+/// Records the revision of a backup that has just succeeded. It is the current revision, because a change would have
+/// aborted the run.
 fn record_revision(known: &mut WorkloadRecord, before: &WorkloadBackups) {
     if let Some(run) = before.run
         && let Some(last) = known.backups.log.last.clone().filter(|last| Some(last) != before.log.last.as_ref())
@@ -264,7 +266,7 @@ fn compare_contents(
     let contents = contents.sanitized(&known.data_roots());
     let new = Baseline { snapshot: made.snapshot, taken: made.taken, run: ended.version, node: ended.node, contents };
     let earlier = known.backups.baseline.replace(new.clone());
-    // An earlier hold stays, because a later backup may be missing what the first loss took.
+    // Keep an existing hold, because a later backup may be missing the data from the first loss.
     if let Some(held) = &known.backups.held {
         if held.is_superseded_by(&new.contents) {
             known.backups.held = None;
@@ -282,7 +284,7 @@ fn compare_contents(
         && new.contents.total().files == 0
         && made.bytes.saturating_mul(2) < old.bytes
     {
-        // Of a backup from before level 5, only the size is known.
+        // Only the size is known for a backup from before level 5.
         let before = Totals { files: 0, bytes: old.bytes };
         let loss = DataLoss::Shrunk { root: None, before, after: Totals::default() };
         let contents = Contents::default();
@@ -291,17 +293,17 @@ fn compare_contents(
     }
 }
 
-/// A try to make a backup.
+/// A backup attempt.
 #[derive(Clone, Copy)]
 struct Try {
-    /// The version of the state when it began.
+    /// The version of the state when the attempt started.
     version: Version,
     began: WallTime,
     node: NodeId,
     verify_days: Option<u32>,
 }
 
-/// Keeps what a host has reported, within bounds. Its clock cannot make a backup look newer than its end.
+/// Sanitizes and records a host's result. The host's clock cannot date a backup later than the log entry that ends it.
 fn note_result(log: &mut BackupLog, entry: Entry, ended: Try, result: BackupResult) {
     let Try { version, began, node, verify_days } = ended;
     if log.requested.is_some_and(|requested| requested <= version) {
@@ -312,7 +314,7 @@ fn note_result(log: &mut BackupLog, entry: Entry, ended: Try, result: BackupResu
         let Some(check) = made.check.take() else { return Ok(made) };
         let is_incomplete = matches!(&*check, CheckOutcome::Damaged(damage) if damage.includes(&made.snapshot));
         log.verification.record(*check, entry.at, verify_days);
-        // As a failure it is retried soon, and the retry uploads the missing data.
+        // Record an incomplete backup as a failure, so that it is retried soon and the missing data is uploaded.
         if is_incomplete { Err(BackupError::incomplete()) } else { Ok(made) }
     });
     match result {
@@ -335,7 +337,8 @@ fn note_result(log: &mut BackupLog, entry: Entry, ended: Try, result: BackupResu
     }
 }
 
-/// Ends a run whose data is moving, being restored or changing its shape. The backup stays due, and begins again later.
+/// Aborts a run if the data is being moved or restored, or if the workload has changed. The backup remains due, and
+/// starts again later.
 pub(super) fn settle(known: &mut WorkloadRecord) {
     if *known.backups != WorkloadBackups::default() && !known.needs_backups() {
         *known.backups = WorkloadBackups::default();
@@ -349,7 +352,8 @@ pub(super) fn settle(known: &mut WorkloadRecord) {
     }
 }
 
-/// After the cluster was restored, its hosts may be empty. A backup made at once would make that the latest moment.
+/// Postpones workload backups until the next night after a cluster restore. The hosts may be empty, and an immediate
+/// backup would make that empty state the latest restore point.
 pub(super) fn wait_for_next_night(records: &mut WorkloadRecords, entry: Entry) {
     let Some(settings) = &mut records.backups.settings else { return };
     settings.since = entry.at;

@@ -1,4 +1,4 @@
-//! Restores of a workload's data: ordered, carried through, and given up.
+//! The rules for starting, advancing and aborting the restore of a workload's data.
 
 use std::collections::BTreeSet;
 
@@ -37,7 +37,7 @@ pub(super) fn begin(
     cluster: &dyn ClusterInfo,
 ) -> Result<Applied, Refusal> {
     match &known.restores.current {
-        // A command that is sent again after a lost answer gets the same answer.
+        // Be idempotent, because a client resends the command if the response is lost.
         Some(restore) if restore.order == order => return Ok(Applied::Unchanged),
         Some(_) => return Err(in_progress(name)),
         None => check_at_rest(name, known)?,
@@ -119,7 +119,7 @@ pub(super) fn check_order(
         return Err(Refusal::new(code::DATA_NO_COPY, format!("that moment of {name} cannot be restored"), hint));
     }
     let Some(directory) = &order.directory else { return Ok(()) };
-    // Older backups have the volumes that were dropped from the workload since.
+    // Older backups may contain volumes that have since been removed from the workload.
     let mut programs = known.history.revisions.iter().map(|revision| &revision.template.program);
     let had_data = known.backups.held.is_some() || programs.any(|program| !program.data_roots().is_empty());
     let may_have_files = known.has_data() || (had_data && cluster.check_level(Level(5)).is_ok());
@@ -165,7 +165,7 @@ pub(super) fn release(
     Ok(Applied::audited(format!("held copies of workload {name} are released: {count}")))
 }
 
-/// Takes a step that the leader has planned, and returns what the audit says of the workload.
+/// Applies a step that the leader planned, and returns the audit message about the workload, if any.
 pub(super) fn advance(known: &mut WorkloadRecord, entry: Entry, step: RestoreStep) -> Option<String> {
     let has_command = known.history.command.run.is_some();
     let restore = known.restores.current.as_mut()?;
@@ -197,8 +197,8 @@ pub(super) fn advance(known: &mut WorkloadRecord, entry: Entry, step: RestoreSte
     }
 }
 
-/// Begins a new term, in which the owner owns whatever its roots hold. It may have lost its data before, and no copy
-/// from before the restore may be promoted automatically.
+/// Starts a new term in which the owner's current files are authoritative. The owner may have lost its data earlier,
+/// and no copy from before the restore may be promoted automatically.
 fn accept_files(known: &mut WorkloadRecord, entry: Entry) {
     let Some(ownership) = known.ownership.as_deref_mut() else { return };
     ownership.term = entry.version.0;
@@ -208,7 +208,7 @@ fn accept_files(known: &mut WorkloadRecord, entry: Entry) {
     ownership.is_recorded = false;
 }
 
-/// Ends the restore that is under way, which lets the workload run again.
+/// Ends the current restore, which allows the workload to run again.
 pub(super) fn end(known: &mut WorkloadRecord, entry: Entry, result: RestoreResult) {
     let Some(restore) = known.restores.current.take() else { return };
     if restore.is_writing {
@@ -217,7 +217,7 @@ pub(super) fn end(known: &mut WorkloadRecord, entry: Entry, result: RestoreResul
     known.restores.outcome = Some(RestoreOutcome { restore, ended: entry.at, result });
 }
 
-/// Gives up a restore whose host or roots are no longer the workload's.
+/// Aborts a restore if the workload's host or roots have changed.
 pub(super) fn settle(known: &mut WorkloadRecord, entry: Entry) {
     if known.restores.is_awaited && !known.has_data() {
         known.restores.is_awaited = false;

@@ -1,4 +1,5 @@
-//! The restore of a workload's data: it stops the workload once its host has verified the moment, and ends the restore.
+//! Plans the steps of a restore: stops the workload once its host has verified the restore point, and ends the restore
+//! when the host reports the result.
 
 use super::owned::Owned;
 use crate::workload::{
@@ -18,7 +19,7 @@ pub(in crate::workload::planner) fn continue_restore(facts: Facts<'_>) -> Answer
     let propose = |step| Answer::Change(Change::Restore { id: restore.id, step });
     match reported_state(facts, restore) {
         Some(ErrandState::Restored(result)) => propose(RestoreStep::Ended(result.clone())),
-        // Only the host knows whether its files are whole, so a stopped workload waits for it.
+        // Only the host knows whether its files are consistent, so a stopped workload waits for the host indefinitely.
         _ if restore.is_writing => Answer::NotYet(Reason::RestoreWriting { node }),
         Some(ErrandState::Verified) if !restore.replaces_files() => Answer::NotYet(Reason::RestorePreparing { node }),
         Some(ErrandState::Verified) if awaits_update(facts) => Answer::NotYet(Reason::RestoreAwaitsUpdate),
@@ -33,7 +34,8 @@ pub(in crate::workload::planner) fn continue_restore(facts: Facts<'_>) -> Answer
     }
 }
 
-/// An update cannot end while the data is lost, so a restore does not wait for it then.
+/// Whether the restore has to wait for an update. It does not wait if the data is lost, because the update cannot
+/// finish then, unless a command of the update is still running.
 fn awaits_update(facts: Facts<'_>) -> bool {
     let is_data_lost =
         facts.record.restores.is_awaited || Owned::new(facts).is_some_and(|owned| owned.loss().is_some());
