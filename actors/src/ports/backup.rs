@@ -23,17 +23,22 @@ use super::data::{Pending, WantedData};
 
 pub type BackupFuture<T> = Pending<Result<T, BackupError>>;
 
-/// Every call ends within a bounded time. Dropping its future ends restic, which then removes its lock.
+/// Access to restic repositories. Every call completes within a bounded time. Dropping its future terminates restic,
+/// which then removes its lock.
 pub trait BackupStore: Send + Sync + fmt::Debug + 'static {
-    /// Checks that the repository can be opened. A missing one is made if `may_create`, and is `Absent` otherwise.
+    /// Checks that the repository can be opened. A missing repository is created if `may_create` is set, and otherwise
+    /// fails with `Absent`.
     fn open(&self, repository: Repository, may_create: bool) -> BackupFuture<()>;
 
-    /// Uploads the files in the data's own roots while they may still change, so that the next backup has little left
-    /// to upload. It leaves nothing that counts as a backup.
+    /// Uploads the live files in the data's own roots, so that the next backup has little left to upload. The files may
+    /// change during the upload, so the result does not count as a backup.
     fn warm_up(&self, repository: Repository, data: WantedData) -> BackupFuture<()>;
 
-    /// Stores a snapshot of files that do not change meanwhile, with the workload's images that no registry has. It
-    /// fails, and leaves no snapshot, if a file could not be read, or an image of a workload without data.
+    /// Stores a snapshot of the files, which must not change during the call, and of the workload's images that are not
+    /// in any registry.
+    ///
+    /// Fails without leaving a snapshot if a file cannot be read, or if the workload has no data and an image cannot be
+    /// read.
     fn back_up(&self, repository: Repository, content: BackupContent) -> BackupFuture<MadeBackup>;
 
     /// Stores a snapshot of the cluster's state, as a file that `postroad restore` opens with the repository's password.
@@ -44,14 +49,16 @@ pub trait BackupStore: Send + Sync + fmt::Debug + 'static {
         run: Version,
     ) -> BackupFuture<MadeBackup>;
 
-    /// Removes one snapshot that turned out to be spoiled.
+    /// Removes one snapshot that turned out to be invalid.
     fn forget(&self, repository: Repository, snapshot: String) -> BackupFuture<()>;
 
-    /// Removes these snapshots and what a warm-up has left, and frees their space.
+    /// Removes these snapshots and any leftovers from a warm-up, and frees their space.
     fn expire(&self, repository: Repository, snapshots: Vec<String>) -> BackupFuture<()>;
 
     /// Checks the repository's structure, and reads one part of its data. An error means that the check could not run.
-    /// The damage lists no snapshots yet. It counts as located if data is only missing, which [`Self::is_complete`] finds.
+    ///
+    /// The returned damage does not list any snapshots yet. It is marked as located if data is only missing rather than
+    /// corrupt, because [`Self::is_complete`] can then find the affected snapshots.
     fn check(&self, repository: Repository, part: Option<DataPart>) -> BackupFuture<Option<Damage>>;
 
     /// Rebuilds the index from the pack files that exist, so that the next backup uploads what is missing.
@@ -63,16 +70,19 @@ pub trait BackupStore: Send + Sync + fmt::Debug + 'static {
     /// Whether the index has all the data of a snapshot.
     fn is_complete(&self, repository: Repository, snapshot: String) -> BackupFuture<bool>;
 
-    /// The backups, with the times that they claim. A repository that is missing is `Absent`.
+    /// Lists the backups with their recorded times, which may be wrong. Fails with `Absent` if the repository is
+    /// missing.
     fn snapshots(&self, repository: Repository) -> BackupFuture<Vec<Snapshot>>;
 
-    /// Downloads a snapshot into the workload's scratch directory, and gives the engine those of its images that it
-    /// lacks. The result has the roots of `data`, of which those that the snapshot lacks are missing. Without any
-    /// root, it fails if an image could not be loaded, or if the workload's own images are still lacking.
+    /// Downloads a snapshot into the workload's scratch directory, and loads any of its images that the engine does not
+    /// have.
+    ///
+    /// The result has the roots of `data`, but a root that is not in the snapshot does not exist there. If `data` has
+    /// no roots, this fails if an image cannot be loaded, or if the workload's own images are still missing.
     fn fetch(&self, repository: Repository, snapshot: String, data: WantedData) -> BackupFuture<Arc<dyn Files>>;
 
-    /// The same with all that the snapshot contains, whichever roots the workload has now. Returns those roots too.
-    /// The download may use the disk of `target`, the directory into which the files will be written.
+    /// Like [`Self::fetch`], but downloads and returns all roots in the snapshot, regardless of the workload's current
+    /// roots. The download may use the disk of `target`, the directory that the files will be written to.
     fn fetch_all(
         &self,
         repository: Repository,
@@ -90,24 +100,24 @@ pub struct Download {
 
 #[derive(Clone, Debug)]
 pub struct Repository {
-    /// Where all repositories are.
+    /// The base location of all repositories.
     pub location: String,
-    /// Nothing for the cluster's own repository.
+    /// `None` for the cluster's own repository.
     pub workload: Option<Name>,
-    /// The variables with which restic reaches the location, as a JSON object.
+    /// The environment variables that restic needs to access the location, as a JSON object.
     pub variables: SecretValue,
     pub password: SecretValue,
-    /// The cluster that new snapshots name as their writer, from format level 5.
+    /// The cluster id with which new snapshots are tagged. Set from format level 5.
     pub cluster: Option<ClusterId>,
 }
 
 #[derive(Clone, Debug)]
 pub struct BackupContent {
     pub data: WantedData,
-    /// Whether the files are those of [`DataHost::open_stage`](super::data::DataHost::open_stage), and not the data's
-    /// own roots.
+    /// Whether to read the staging copy from [`DataHost::open_stage`](super::data::DataHost::open_stage) instead of the
+    /// data's own roots.
     pub is_staged: bool,
-    /// The moment that they show.
+    /// The point in time that the files represent.
     pub taken: WallTime,
     /// The log entry that started the backup.
     pub run: Version,

@@ -1,7 +1,7 @@
-//! The actor that backs up and restores the data of one workload on this host. It carries out the effects of an
-//! [`Archivist`], and shares the copier with the custodian.
+//! The actor that backs up and restores one workload's data on this host. It executes the effects of an [`Archivist`],
+//! and shares the copier with the custodian.
 //!
-//! - `backup`, `restore`: its errands
+//! The `backup` and `restore` modules implement its tasks, which the code calls errands.
 
 mod backup;
 mod restore;
@@ -29,20 +29,20 @@ use crate::ports::data::{DataHost, DataPurpose, WantedData};
 /// The key of the actor's only timer.
 const TIMER: u64 = 0;
 
-/// Carries out the effects of an archivist.
+/// Executes the effects of an archivist.
 pub(super) struct ArchivistHandler {
     runner: JobRunner,
-    /// The running errand is cancelled when this is dropped.
+    /// Dropping this cancels the running task.
     keep_running: Option<oneshot::Sender<()>>,
     allow_writing: Option<oneshot::Sender<()>>,
 }
 
-/// What one errand works with.
+/// The context of one backup or restore task.
 struct ErrandRunner {
     runner: JobRunner,
-    /// The log entry that started the errand.
+    /// The log entry that started the task.
     id: Version,
-    /// The view when the errand began. The leader ends an errand whose roots change.
+    /// The view when the task started. The leader aborts the task if the roots change.
     view: ArchivistView,
     writers: Writers,
     archivist: Handle<Archivist>,
@@ -71,7 +71,7 @@ fn wanted_data(workload: &Name, view: &ArchivistView, purpose: DataPurpose) -> W
 }
 
 impl ArchivistHandler {
-    /// Makes an archivist and its handler, at each start of the actor.
+    /// Creates an archivist and its handler. This is called each time the actor starts.
     pub(super) fn begin(
         workloads: &Arc<Workloads>,
         workload: &Name,
@@ -83,14 +83,14 @@ impl ArchivistHandler {
         (Archivist::default(), Self { runner, keep_running: None, allow_writing: None })
     }
 
-    /// Starts the task that tells the archivist what each snapshot wants of it.
+    /// Spawns a task that notifies the archivist whenever a snapshot changes its instructions.
     fn watch_views(&self, me: &Handle<Archivist>) {
         let JobRunner { workloads, workload, .. } = self.runner.clone();
         let archivist = me.clone();
         me.spawn(async move {
             let mut last_told = (None, Vec::new());
             loop {
-                // The wait begins before the snapshot is read, so that no change is missed.
+                // Subscribe before reading the snapshot, so that no change is missed.
                 let next = workloads.node.next_snapshot();
                 let wanted = workloads.archivist_view(&workload).map(|view| (view.errand, view.released));
                 let wanted = wanted.unwrap_or_default();
@@ -112,7 +112,7 @@ impl ArchivistHandler {
         let runner = self.runner.clone();
         let archivist = me.clone();
         me.spawn_on(&self.runner.workloads.node.io_runtime, async move {
-            // Without a view there is no errand either, which the archivist is about to hear.
+            // If the view is gone, so is the task. Wait for the archivist to learn that and cancel it.
             let Some(view) = runner.workloads.archivist_view(&runner.workload) else {
                 let _ = cancelled.await;
                 let _ = archivist.send(Event::ErrandEnded { state: None });
@@ -140,7 +140,7 @@ impl ArchivistHandler {
     }
 }
 
-/// Frees the room of scratch files and of copies that are no longer wanted, and undoes a restore that was interrupted.
+/// Deletes scratch files and copies that are no longer needed, and rolls back an interrupted restore.
 async fn tidy(runner: &JobRunner) -> Result<(), Error> {
     let JobRunner { workloads, workload, host, .. } = runner;
     let cleared = host.clear_scratch(workload.clone()).await;
@@ -195,7 +195,7 @@ impl Workloads {
         self.node.snapshot()?.content.workloads.archivists.get(workload).cloned()
     }
 
-    /// What this host reports of the copies, backups and restores of each workload.
+    /// Builds this host's report on the copies, backups and restores of each workload.
     pub(super) fn archivist_reports(&self) -> BTreeMap<Name, ArchivistReport> {
         let mut reports = BTreeMap::new();
         let Some(snapshot) = self.node.snapshot() else { return reports };
@@ -204,7 +204,8 @@ impl Workloads {
             let state = custody.state();
             let mut copies: Vec<KeptCopy> = state.kept.earlier.iter().map(to_kept_copy).collect();
             copies.extend(state.kept.newest.map(|copy| KeptCopy { kind: KeptKind::Newest, ..to_kept_copy(&copy) }));
-            // Earlier copies take most of their blocks from the standby's files.
+            // If the standby's files are missing, report only held copies. Earlier copies take most of their blocks
+            // from those files.
             if state.missing_copy.is_some() {
                 copies.retain(|copy| copy.kind.is_held());
             }

@@ -1,5 +1,5 @@
-//! The actor that schedules backups, and backs up the cluster's own state. It runs on every control node, and is idle
-//! where another one leads.
+//! The actor that schedules backups and backs up the cluster state. It runs on every control node, but is idle except
+//! on the leader.
 
 mod repository;
 
@@ -35,10 +35,10 @@ use crate::{
 /// The key of the actor's only timer.
 const TIMER: u64 = 0;
 
-/// The password of a workload's repository: the SHA-256 of `NAME:KEY`, in hexadecimal.
+/// Derives the password of a workload's repository: the SHA-256 of `NAME:KEY`, in hexadecimal.
 ///
-/// It follows from the name, so the key alone opens every backup, also one that is newer than the cluster's. A host that
-/// knows one password learns no other.
+/// Because the password is derived from the name, the key alone opens every backup, even one that is newer than the
+/// cluster's own backup. A host that knows one password cannot derive any other.
 #[must_use]
 pub fn workload_password(key: &SecretValue, workload: &Name) -> SecretValue {
     let mut password = String::with_capacity(64);
@@ -52,7 +52,7 @@ pub(super) fn key_missing() -> BackupError {
     BackupError::new(BackupCause::Other, "no control node has given this node the keys for its backups yet")
 }
 
-/// Carries out the effects of the scheduler.
+/// Executes the effects of the scheduler.
 #[derive(Clone)]
 pub(super) struct SchedulerHandler {
     pub(super) workloads: Arc<Workloads>,
@@ -74,7 +74,7 @@ impl SchedulerHandler {
         let Some(settings) = self.settings() else { return };
         let control = &self.workloads.control;
         control.fetch_keys().await;
-        // The backup of the cluster reports a key that is missing.
+        // A missing key is not reported here, because the cluster's backup reports it.
         let Some(key) = self.workloads.node.open(&settings.target.key) else { return };
         let mut steps = BTreeMap::new();
         for workload in workloads {
@@ -161,17 +161,17 @@ impl EffectHandler<Scheduler> for SchedulerHandler {
 }
 
 impl Workloads {
-    /// restic on this host.
+    /// Returns this host's restic port.
     ///
     /// # Errors
-    /// On a host that has no port for it.
+    /// If the host has no such port.
     #[doc(hidden)]
     pub fn backup_store(&self) -> Result<Arc<dyn BackupStore>, BackupError> {
         let store = self.replicas.data().and_then(|host| host.backups());
         store.ok_or_else(|| BackupError::new(BackupCause::NoRestic, "this node cannot run restic"))
     }
 
-    /// The backups of a workload whose data is on this host, the oldest first.
+    /// Lists the backups of a workload whose data is on this host, oldest first.
     ///
     /// # Errors
     /// If the repository cannot be read.
@@ -186,7 +186,7 @@ impl Workloads {
         }
     }
 
-    /// The backups of the cluster's own state, the oldest first.
+    /// Lists the backups of the cluster state, oldest first.
     ///
     /// # Errors
     /// If the repository cannot be read, or this node is not a control node.
@@ -198,7 +198,8 @@ impl Workloads {
         Ok(self.arrange(snapshots, (state.level >= Level(5)).then(|| backups.lineage.clone())))
     }
 
-    /// Below format level 5 a cluster has no lineage, and uses every snapshot.
+    /// Sorts the snapshots and marks foreign ones. Below format level 5, a cluster has no lineage and uses every
+    /// snapshot.
     fn arrange(&self, snapshots: Vec<Snapshot>, lineage: Option<Lineage>) -> Vec<Snapshot> {
         match lineage {
             Some(lineage) => Writer { id: self.cluster_id(&lineage), lineage }.arrange(snapshots, self.node.wall()),
@@ -230,7 +231,7 @@ impl Workloads {
         self.archivist_view(workload)?.repository?.maintenance
     }
 
-    /// A workload's repository, and whether that may still be missing.
+    /// Returns a workload's repository, and whether it is allowed not to exist yet.
     pub(super) fn repository(&self, workload: &Name) -> Result<(Repository, bool), BackupError> {
         let view = self.archivist_view(workload).and_then(|view| view.repository).ok_or_else(key_missing)?;
         let repository = Repository {
@@ -243,7 +244,7 @@ impl Workloads {
         Ok((repository, view.may_create))
     }
 
-    /// Tells the scheduler how far a node has come with its errands. Most reports have none.
+    /// Forwards the progress of a node's backup and restore tasks to the scheduler. Most reports contain no tasks.
     pub(super) fn inform_scheduler(&self, from: NodeId, report: &WorkloadReport) {
         let errands =
             report.archivists.iter().filter_map(|(name, report)| Some((name.clone(), report.errand.clone()?)));
@@ -269,7 +270,7 @@ impl Workloads {
 mod tests {
     use super::*;
 
-    /// The manual has people compute this with `sha256sum`, and stored backups depend on it.
+    /// The manual tells users to compute this with `sha256sum`, and existing backups depend on it.
     #[test]
     fn the_password_of_a_workload_is_the_hash_of_its_name_and_the_key() {
         let password = workload_password(&SecretValue::new(b"key".to_vec()), &"shop".parse().unwrap());

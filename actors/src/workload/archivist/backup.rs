@@ -1,5 +1,7 @@
-//! A host's part in a backup. restic only ever reads files that do not change under it: the standby's copy while no new
-//! one is taken, or else a copy that is made for it on the same host.
+//! Runs a backup on a host.
+//!
+//! restic only backs up files that do not change while it reads them. It reads either the standby's copy while new
+//! copies are blocked, or a staging copy on the same host.
 
 use std::{sync::Arc, time::Duration};
 
@@ -17,7 +19,7 @@ use crate::{
     workload::{backups::OpenRepository, replicas::trouble},
 };
 
-/// The wait before a second try to make a copy. One fails whenever a replica is just starting.
+/// The delay before retrying a copy. A copy always fails while a replica is starting.
 const SECOND_TRY_AFTER: Duration = Duration::from_secs(5);
 
 fn of_data(error: &Error) -> BackupError {
@@ -25,7 +27,7 @@ fn of_data(error: &Error) -> BackupError {
 }
 
 impl ErrandRunner {
-    /// The errand of the host that has the data.
+    /// Runs the backup task of the host that holds the data.
     pub(super) async fn back_up_data(&self) -> ErrandState {
         if self.view.has_only_images() {
             return self.end_backup(self.back_up_images().await);
@@ -42,7 +44,7 @@ impl ErrandRunner {
         self.end_backup(self.back_up_staged(opened).await)
     }
 
-    /// The errand of the standby.
+    /// Runs the backup task of the standby.
     pub(super) async fn back_up_copy(&self) -> ErrandState {
         let result = match self.open_repository().await {
             Ok(opened) => self.back_up_in_place(opened).await,
@@ -51,7 +53,7 @@ impl ErrandRunner {
         self.end_backup(result)
     }
 
-    /// Images do not change, so nothing is paused or copied for them.
+    /// Backs up the images of a workload without data. Images are immutable, so no pause or staging copy is needed.
     async fn back_up_images(&self) -> BackupResult {
         let opened = self.open_repository().await?;
         opened.repair_if_requested().await?;
@@ -85,7 +87,8 @@ impl ErrandRunner {
 
     async fn open_repository(&self) -> Result<OpenRepository, BackupError> {
         let store = self.runner.workloads.backup_store()?;
-        // The first errand comes a second after the password, whose key may still be on its way.
+        // The first task starts a second after the password is created, so the key that decrypts it may not have
+        // arrived yet.
         self.runner.workloads.control.fetch_keys().await;
         let (repository, is_new) = self.runner.workloads.repository(&self.runner.workload)?;
         store.open(repository.clone(), is_new).await?;
@@ -93,7 +96,8 @@ impl ErrandRunner {
         Ok(OpenRepository { store, repository, is_new, maintenance })
     }
 
-    /// Checks the repository before the workload is paused for it, and that the roots still hold the workload's data.
+    /// Checks that the repository works and that the roots still hold the workload's data, before the workload is
+    /// paused.
     async fn prepare_data(&self) -> Result<(OpenRepository, Option<DataView>), BackupError> {
         let opened = self.open_repository().await?;
         let runner = &self.runner;
@@ -110,7 +114,7 @@ impl ErrandRunner {
         Ok((opened, data))
     }
 
-    /// Sends the standby a copy of the present moment, and returns whether that has succeeded.
+    /// Sends a fresh copy to the standby, and returns whether that succeeded.
     async fn refresh_standby(&self, data: &DataView) -> bool {
         let Some(to) = data.ownership.standby else { return false };
         self.announce(ErrandState::Copying);
@@ -157,10 +161,10 @@ impl ErrandRunner {
         self.finish(&opened, made).await
     }
 
-    /// Copies the data into the scratch directory, and returns the moment of that copy.
+    /// Copies the data into the scratch directory, and returns the point in time that the copy represents.
     async fn stage(&self) -> Result<WallTime, Error> {
         let runner = &self.runner;
-        // The lock keeps the custodian's copies away, which would freeze the workload or change the files meanwhile.
+        // The lock blocks the custodian's copies, which would freeze the workload or change the files during staging.
         let mut site = runner.lock_site().await;
         let is_standby = matches!(self.view.errand, Some(Errand { task: Task::BackUpCopy, .. }));
         let copy = if is_standby {
@@ -183,7 +187,7 @@ impl ErrandRunner {
 
     async fn back_up_in_place(&self, opened: OpenRepository) -> BackupResult {
         let open = self.runner.host.open(self.wanted(DataPurpose::Look)).await.map_err(|error| of_data(&error))?;
-        // restic has the node's rights, and must not follow paths that a limited user can exchange.
+        // restic runs with the node's privileges, so it must not follow paths that a restricted user can swap.
         if open.is_confined {
             return self.back_up_staged(opened).await;
         }
@@ -197,8 +201,10 @@ impl ErrandRunner {
         self.finish(&opened, made?).await
     }
 
-    /// A first upload may take hours, for which copies must not wait. So once the next copy is due, the files are uploaded
-    /// while they change, and the backup after that has little left to upload.
+    /// Uploads the first backup, which may take hours, without blocking new copies for that long.
+    ///
+    /// If the upload is still running when the next copy is due, it switches to a warm-up, during which the files may
+    /// change. The backup that follows has little left to upload.
     async fn upload_first_copy(&self, opened: &OpenRepository, files: &Arc<dyn Files>) -> BackupResult {
         let workloads = &self.runner.workloads;
         let copy_every = workloads.data_view(&self.runner.workload).map_or(Duration::ZERO, |view| view.copy_every);
@@ -211,7 +217,7 @@ impl ErrandRunner {
         Box::pin(self.upload_copy(opened, files)).await
     }
 
-    /// Stores a snapshot of the standby's files. New copies wait meanwhile.
+    /// Stores a snapshot of the standby's files. New copies are blocked until it is done.
     async fn upload_copy(&self, opened: &OpenRepository, files: &Arc<dyn Files>) -> BackupResult {
         let OpenRepository { store, repository, .. } = opened;
         let mut site = self.runner.lock_site().await;

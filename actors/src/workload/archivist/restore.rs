@@ -1,4 +1,5 @@
-//! A host's part in a restore: it gets and verifies the moment while the workload runs, and writes it after the stop.
+//! Runs a restore on a host. It fetches and verifies the restore point while the workload is running, and writes it
+//! after the workload has stopped.
 
 use std::{sync::Arc, time::Duration};
 
@@ -24,7 +25,8 @@ use crate::{
     workload::replicas::trouble,
 };
 
-/// How often the data is opened after the stop, a second apart. An engine may list a container a little beyond its end.
+/// The number of attempts, one second apart, to open the data after the workload has stopped. An engine may still list
+/// a container shortly after it has exited.
 const OPEN_TRIES: u32 = 10;
 
 impl ErrandRunner {
@@ -50,7 +52,7 @@ impl ErrandRunner {
                 tracing::info!(%workload, directory = order.directory, "a moment of the workload is restored");
                 ErrandState::Restored(Ok(Restored { untouched }))
             }
-            // Only the freeing of room has failed, which tidying repeats.
+            // The files were restored and only freeing disk space failed, which the next cleanup retries.
             Err(_) if self.has_finished(id) => ErrandState::Restored(Ok(Restored::default())),
             Err(error) => {
                 let (_, reason) = trouble(&error);
@@ -64,7 +66,7 @@ impl ErrandRunner {
         self.runner.custody.state().kept.restored == Some(id.0)
     }
 
-    /// The files of a backup. Nothing if the moment is a copy.
+    /// Downloads the files of a backup. Returns `None` if the restore point is a copy.
     async fn download(&self, order: &RestoreOrder) -> Result<Option<Arc<dyn Files>>, Error> {
         let RestoreSource::Backup { snapshot } = &order.source else { return Ok(None) };
         let downloaded = async {
@@ -81,7 +83,7 @@ impl ErrandRunner {
         store.fetch_all(repository, snapshot.to_owned(), self.wanted(DataPurpose::Look), target.to_owned()).await
     }
 
-    /// The download gives the images to this host's engine, and the other hosts get them from there.
+    /// Downloads a backup's images into this host's engine, from which the other hosts then fetch them.
     async fn load_images(&self, order: &RestoreOrder) -> Result<Vec<String>, Error> {
         self.announce(ErrandState::Fetching);
         self.download(order).await?;
@@ -96,7 +98,7 @@ impl ErrandRunner {
         Ok(restore)
     }
 
-    /// Gets and verifies the moment. Returns the names of the roots that it lacks.
+    /// Fetches and verifies the restore point. Returns the names of the roots that are missing from it.
     async fn fetch(
         &self,
         restore: &mut Restore,
@@ -150,26 +152,28 @@ impl ErrandRunner {
         writing_allowed: oneshot::Receiver<()>,
     ) -> Result<Vec<String>, Error> {
         let runner = &self.runner;
-        // This refuses data that others use, and makes no volume. A replica could otherwise start on an empty one.
+        // Opening for `Send` rejects data that others are using, and creates no volume. A replica could otherwise start
+        // on an empty volume.
         let files = runner.host.open(self.wanted(DataPurpose::Send)).await?.files;
         let mut site = runner.lock_site().await;
         let mut restore = self.begin_restore(&mut site, &files).await?;
         let mut download = None;
         if let RestoreSource::Backup { .. } = order.source {
-            // A download may take hours, so copies go on meanwhile.
+            // A download may take hours, so allow copies to continue.
             drop(site);
             self.announce(ErrandState::Fetching);
             if runner.host.has_ample_space(self.wanted(DataPurpose::Look)).await {
                 (download, ()) = tokio::try_join!(biased; self.download(order), restore.save_present(&files))?;
             } else {
-                // Each step has to see what the other has used, to choose a disk and to state a shortfall.
+                // Run the steps sequentially. Each must see the space that the other has used, to choose a disk and to
+                // report a shortfall.
                 download = self.download(order).await?;
                 restore.save_present(&files).await?;
             }
             site = runner.lock_site().await;
         } else {
-            // No copy may be sent meanwhile, since it could replace the moment. The present files go first, so that only
-            // the blocks that they lack are fetched from the standby.
+            // Keep the lock, because sending a copy could replace the restore point. Save the current files first, so
+            // that only the blocks that they do not contain are fetched from the standby.
             self.announce(ErrandState::Copying);
             restore.save_present(&files).await?;
         }
@@ -183,14 +187,15 @@ impl ErrandRunner {
         self.writers.shut_gate_and_wait().await.map_err(Error::Failed)?;
         self.announce(ErrandState::Writing);
         let files = self.open_stopped_data().await?;
-        // If this errand is cancelled, the gate must stay shut until the host has read whether the files are whole.
+        // If this task is cancelled, replicas must stay blocked until the host has checked whether the files are
+        // consistent.
         runner.custody.state().kept.is_half_restored = true;
         restore.write(&files, id.0).await?;
         drop(site);
         Ok(lacking)
     }
 
-    /// Opens the data once nothing runs on it, and makes the volumes that are missing.
+    /// Opens the data once nothing is using it, and creates any missing volumes.
     async fn open_stopped_data(&self) -> Result<Arc<dyn Files>, Error> {
         let mut tries = 1;
         loop {

@@ -1,4 +1,4 @@
-//! The steps around each upload: a repair before it, and the check and the retention after it.
+//! Repository maintenance around each upload: a repair before it, and a check and retention after it.
 
 use std::sync::Arc;
 
@@ -13,7 +13,7 @@ use crate::ports::backup::{BackupStore, Repository};
 
 const DAY_MS: u64 = 24 * 3_600_000;
 
-/// A repository that was found to work.
+/// A repository that was opened successfully.
 pub(in crate::workload) struct OpenRepository {
     pub(in crate::workload) store: Arc<dyn BackupStore>,
     pub(in crate::workload) repository: Repository,
@@ -30,7 +30,7 @@ fn add_warning(made: &mut MadeBackup, warning: &str) {
 }
 
 impl OpenRepository {
-    /// Runs the first half of a requested repair. It comes before the upload, which then replaces what was lost.
+    /// Runs the first half of a requested repair. This precedes the upload, which then replaces the lost data.
     pub(in crate::workload) async fn repair_if_requested(&self) -> Result<(), BackupError> {
         if !self.is_repair_requested() {
             return Ok(());
@@ -59,8 +59,8 @@ impl OpenRepository {
         if !deleted.is_empty() {
             add_warning(&mut made, &format!("the repair deleted these damaged backups: {}", deleted.join(", ")));
         }
-        // In a damaged repository, an old snapshot may be the only intact one. A failure is only a warning, because the
-        // storage may be set up to forbid deletions.
+        // Skip retention in a damaged repository, where an old snapshot may be the only intact one. A failure is only a
+        // warning, because the storage may be configured to forbid deletions.
         if !matches!(outcome, CheckOutcome::Damaged(_))
             && let Err(error) = self.expire(&mut made).await
         {
@@ -109,8 +109,8 @@ impl OpenRepository {
         self.maintenance.as_ref()?.held.as_deref()
     }
 
-    /// Checks the repository. With a requested repair, it deletes the snapshots that the upload did not make complete,
-    /// and adds their ids to `deleted`.
+    /// Checks the repository. If a repair was requested, deletes the snapshots that are still incomplete after the
+    /// upload, and adds their ids to `deleted`.
     async fn verify(&self, newest: &str, part: Option<DataPart>, deleted: &mut Vec<String>) -> CheckOutcome {
         let mut damage = match self.check(part).await {
             CheckOutcome::Damaged(damage) => damage,

@@ -1,4 +1,4 @@
-//! Problems of backups, of held copies, and of restores that were interrupted.
+//! Detects problems with backups, held copies and interrupted restores.
 
 use std::time::Duration;
 
@@ -46,7 +46,7 @@ pub(in crate::workload) fn find(
     }
 }
 
-/// Whose backup it is. Without a workload, it is that of the cluster's own state.
+/// Describes whose backup this is, for a message. `None` means the backup of the cluster state.
 fn subject(workload: Option<&Name>) -> String {
     workload.map_or_else(|| "the cluster".to_owned(), |name| format!("workload {name}"))
 }
@@ -84,7 +84,8 @@ fn stale(backup: &BackupStatus, workload: Option<&Name>) -> Option<Finding> {
     Some((lasting(Severity::AtRisk, "BACKUP_STALE"), message, hint))
 }
 
-/// The oldest such copy is named, because a later one may lack what the first deletion took.
+/// Reports a copy that is held after a mass deletion. It picks the oldest, because a later copy may be missing the data
+/// from the first deletion.
 fn deleted_data(workload: &WorkloadStatus) -> Option<Finding> {
     let name = &workload.name;
     let copy = workload.kept_copies.iter().rfind(|copy| copy.kind == MomentKind::BeforeDeletion)?;
@@ -109,7 +110,7 @@ fn held_backup(workload: &WorkloadStatus) -> Option<Finding> {
     Some((kind, held.summary(&workload.name), held.remedy(&workload.name)))
 }
 
-/// With a standby, each copy looks for such links, and reports them under the same code.
+/// Reports the stray links in a backup. If there is a standby, each copy already reports them under the same code.
 fn stray_links(workload: &WorkloadStatus) -> Option<Finding> {
     let links = &workload.backup.as_ref()?.stray_links;
     if links.is_empty() || workload.data.is_some() {
@@ -122,7 +123,8 @@ fn stray_links(workload: &WorkloadStatus) -> Option<Finding> {
     Some((lasting(Severity::AtRisk, "WORKLOAD_COPY_INCOMPLETE"), message, hint))
 }
 
-/// A lack of disk space is reported first, because it leaves the workload without protection.
+/// Reports a copy that was dropped early. A lack of disk space has priority, because it leaves the workload
+/// unprotected.
 fn dropped_copy(workload: &WorkloadStatus) -> Option<Finding> {
     let name = &workload.name;
     let DroppedCopy { id, age_seconds, node, cause } = workload.dropped_copies.iter().min_by_key(|copy| copy.cause)?;

@@ -1,4 +1,4 @@
-//! What people see of backups. It comes from the log, so it is known also after the host of the data is lost.
+//! Builds the status of backups. It comes from the log, so it is available even after the data's host is lost.
 
 use std::time::Duration;
 
@@ -30,10 +30,10 @@ use postroad_core::time::WallTime;
 use super::View;
 use crate::component::StatusInput;
 
-/// One night without a backup, and half a day for the tries after it.
+/// Allows for one day until the next nightly backup, plus half a day of retries.
 const STALE_AFTER: Duration = Duration::from_hours(36);
 
-/// Nothing while backups are off, and on a node that is no control node.
+/// Returns `None` while backups are disabled, or if this is not a control node.
 pub(crate) fn cluster_backups(input: &StatusInput<'_>) -> Option<ClusterBackups> {
     let backups = &input.agreed.as_ref()?.workloads.backups;
     let settings = backups.settings.as_ref()?;
@@ -46,7 +46,7 @@ pub(crate) fn cluster_backups(input: &StatusInput<'_>) -> Option<ClusterBackups>
     })
 }
 
-/// `since` is when there was first something to back up.
+/// Builds the status of one repository's backups. `since` is when there was first something to back up.
 fn describe_log(input: &StatusInput<'_>, log: &BackupLog, since: WallTime, minute_of_day: u32) -> BackupStatus {
     let last = log.last.as_ref().map(|last| LastBackupStatus {
         snapshot: last.made.snapshot.clone(),
@@ -94,7 +94,7 @@ fn describe_log(input: &StatusInput<'_>, log: &BackupLog, since: WallTime, minut
 }
 
 impl View<'_> {
-    /// Nothing while backups are off, or if the workload has nothing to back up.
+    /// Returns `None` while backups are disabled, or if the workload has nothing to back up.
     pub(super) fn backup(&self, name: &Name, record: &WorkloadRecord) -> Option<Box<BackupStatus>> {
         let settings = self.input.agreed.as_ref()?.workloads.backups.settings.as_ref()?;
         if !record.needs_backups() {
@@ -112,7 +112,7 @@ impl View<'_> {
         if let Some(run) = &record.backups.run {
             status.running = Some(self.running_backup(name, record, run));
             status.next = None;
-            // An old workload that has only just got data has missed no backup.
+            // An old workload that has only just acquired data has not missed any backup.
             if log.last.is_none() && log.failure.is_none() {
                 status.is_stale = false;
             }
@@ -156,7 +156,7 @@ fn describe_held(held: &HeldBackup, now: WallTime) -> HeldBackupStatus {
     }
 }
 
-/// Why the leader begins no backup of this workload now.
+/// The reason that the leader cannot start a backup of this workload now.
 fn obstacle(record: &WorkloadRecord) -> Option<&'static str> {
     let ownership = record.ownership.as_deref();
     if record.restores.current.is_some() {

@@ -1,4 +1,4 @@
-//! What people see of the copies to which a workload's data can return, and of its restores.
+//! Builds the status of a workload's restores, and of the copies that it can be restored from.
 
 use std::cmp::Reverse;
 
@@ -27,18 +27,18 @@ use postroad_trust::Fingerprint;
 
 use super::View;
 
-/// More copies than a host can have: two for each age, three from before routine shrinking, eight held ones, and the
-/// newest.
+/// An upper bound on a host's copies: two for each age, three from before routine shrinking, eight held copies, and the
+/// newest copy.
 const COPIES_OF_HOST_MAX: usize = 20;
 
 impl View<'_> {
-    /// A host may still report on an earlier workload of this name.
+    /// Returns a node's report, unless it is about an earlier workload with the same name.
     fn archivist_report(&self, name: &Name, record: &WorkloadRecord, node: NodeId) -> Option<&ArchivistReport> {
         let report = self.input.reports.get(&node)?.workloads.archivists.get(name)?;
         if report.added == record.added { Some(report) } else { None }
     }
 
-    /// Adds what the hosts of its data have kept, and its restores. No other node is believed.
+    /// Adds the workload's kept copies and restores to `status`. Only reports from the hosts of its data are trusted.
     pub(super) fn add_restores(&self, name: &Name, record: &WorkloadRecord, status: &mut WorkloadStatus) {
         for node in record.hosts_of_copies() {
             if !self.input.reports.contains_key(&node) {
@@ -82,7 +82,8 @@ impl View<'_> {
         }
     }
 
-    /// A restore needs space for the files that it replaces, and for the download of a backup.
+    /// Returns the disk space that a restore would be short of. A restore needs space for the files that it replaces,
+    /// and for downloading a backup.
     fn restore_shortfall(
         &self,
         name: &Name,
@@ -131,7 +132,7 @@ impl View<'_> {
     }
 
     fn cleanup(&self, record: &WorkloadRecord, node: NodeId, report: &ArchivistReport) -> Option<CleanupStatus> {
-        // The files are also a mix of two moments while a restore is writing them.
+        // The files are also half restored while a restore is writing them, which is normal.
         let is_writing = record.restores.current.as_ref().is_some_and(|restore| restore.is_writing);
         let is_half_restored = report.is_half_restored && !is_writing && record.data_host() == Some(node);
         let failure = report.trouble.as_deref().map(|trouble| shortened(trouble, DATA_REASON_BYTES_MAX));
@@ -172,7 +173,7 @@ impl View<'_> {
 
     fn describe_outcome(&self, name: &Name, record: &WorkloadRecord, outcome: &RestoreOutcome) -> RestoreOutcomeStatus {
         let restore = &outcome.restore;
-        // A cancel that comes after the last write takes nothing back.
+        // A cancellation that arrives after the last write does not undo the restore.
         let report = self.archivist_report(name, record, restore.node);
         let is_written = record.data_host() == Some(restore.node)
             && report.is_some_and(|report| report.restored == Some(restore.id));
@@ -191,7 +192,7 @@ impl View<'_> {
         }
     }
 
-    /// How far a node has come with a backup or a restore, as a sentence without a full stop.
+    /// Describes a node's progress on a backup or restore, as a message without a final period.
     pub(super) fn errand_progress(&self, name: &Name, record: &WorkloadRecord, node: NodeId, id: Version) -> String {
         if !self.input.knows_fleet() {
             return "the leader was not reached".to_owned();
@@ -213,7 +214,7 @@ impl View<'_> {
         format!("{} {what}", self.input.name(node))
     }
 
-    /// Whether a standby has refused the present owner's files as older than its own copy.
+    /// Whether a standby has rejected the current owner's files because they are older than its copy.
     fn is_set_back(&self, name: &Name, record: &WorkloadRecord) -> bool {
         let Some(ownership) = &record.ownership else { return false };
         let mut reports = ownership.receivers().filter_map(|node| self.archivist_report(name, record, node));
@@ -221,7 +222,8 @@ impl View<'_> {
     }
 }
 
-/// The owner itself reports only that its copy was refused, so that trouble is replaced. One that bars its start stays.
+/// Replaces the owner's error, which only says that its copy was rejected, with the actual cause. An error that
+/// prevents the owner from starting is kept.
 fn mark_set_back(data: &mut DataStatus) {
     if data.loss().is_some() {
         return;
@@ -232,7 +234,7 @@ fn mark_set_back(data: &mut DataStatus) {
     data.is_set_back = true;
 }
 
-/// A host knows its copies by their times. The hyphen keeps the id apart from that of a backup, and from an age.
+/// Builds a copy's id from its host and timestamp. The hyphen distinguishes it from a backup id and from an age.
 fn id_of_copy(node: NodeId, taken: WallTime) -> String {
     format!("c{}-{:x}", node.0, taken.0)
 }
