@@ -1,4 +1,4 @@
-//! `postroad backups`: the nightly backups of the workloads' data and of the cluster's state, which restic keeps.
+//! `postroad backups`: manages the nightly restic backups of workload data and the cluster state.
 
 pub(super) mod input;
 mod text;
@@ -27,12 +27,14 @@ use serde_json::json;
 
 use super::{Context, confirm, workload::Interrupt};
 
-/// Back up every workload's data and the cluster each night, with restic
+/// Manage nightly restic backups of workload data and the cluster state
 #[derive(Debug, Args)]
 #[command(after_help = "Example: postroad backups set s3:https://s3.example.org/bucket --key-file backups.key \
                         --env-file s3.env\n\n\
-                        Without a verb, this lists the last backups. To return to one: postroad workload restore \
-                        NAME")]
+                        Without a subcommand, this lists the latest backups. To restore a workload from one of \
+                        them, use postroad workload restore. To restore everything after losing hosts, use postroad \
+                        recover.\n\n\
+                        For a one-time backup file that contains only the cluster state, use postroad backup.")]
 pub struct Command {
     #[command(subcommand)]
     verb: Option<Verb>,
@@ -40,58 +42,60 @@ pub struct Command {
 
 #[derive(Debug, Subcommand)]
 enum Verb {
-    /// Turn backups on or change where they go, and make the first ones
+    /// Enable backups or change their location, and run the first backups
     #[command(after_help = "Example: postroad backups set s3:https://s3.example.org/bucket --key-file backups.key \
                             --env-file s3.env\n\n\
-                            Every control node and every host of workloads needs restic. A location, credentials or \
-                            a key that do not work are refused, and change nothing. Run again, the command makes a \
-                            missing repository anew.")]
+                            restic must be installed on every control node and on every host that runs workloads. \
+                            If the location, credentials or key do not work, the command fails and changes nothing. \
+                            If a repository is missing, run the command again to recreate it.")]
     Set(Set),
-    /// List the last backup of the cluster and of each workload, and when its repository was verified
+    /// List the latest backup of the cluster and of each workload, and when each repository was verified
     #[command(after_help = "Example: postroad backups list")]
     List,
-    /// Make backups now, and wait until they have ended
+    /// Run backups now, and wait for them to finish
     #[command(after_help = "Example: postroad backups run shop\n\n\
-                            The exit status is 1 if one of them has failed, or if its repository is damaged.")]
+                            The exit status is 1 if a backup fails or its repository is damaged.")]
     Run {
-        /// The workload, which the cluster's state accompanies [default: every workload with data or images of its own]
+        /// The workload to back up, along with the cluster state [default: every workload with data or images of its
+        /// own]
         workload: Option<Name>,
-        /// Return once the cluster has accepted the request
+        /// Return as soon as the cluster has accepted the request
         #[arg(long)]
         no_wait: bool,
     },
-    /// Make a complete backup to a damaged repository, and delete the backups that are still damaged
+    /// Write a complete backup to a damaged repository, and delete the backups that are still damaged
     #[command(after_help = "Example: postroad backups repair shop\n\n\
                             No backup is deleted unless the new one is complete. Repairing corrupt pack files needs \
                             restic 0.17 or later.")]
     Repair {
-        /// The workload [default: the cluster's own state]
+        /// The workload whose repository to repair [default: the repository of the cluster state]
         workload: Option<Name>,
         /// Do not ask for confirmation
         #[arg(long)]
         yes: bool,
     },
-    /// Turn backups off; those that exist stay where they are
+    /// Disable nightly backups. Existing backups are not deleted
     #[command(after_help = "Example: postroad backups disable")]
     Disable,
 }
 
 #[derive(Debug, Args)]
 struct Set {
-    /// A bucket as restic names it, or the absolute path of a directory that every host has mounted
+    /// A bucket in restic's repository syntax, or the absolute path of a directory that is mounted on every host
     location: String,
-    /// The file on this machine with the key that opens every backup. A missing one is made, with a random key
+    /// The local file with the key that decrypts all backups. If it does not exist, it is created with a random key
     #[arg(long, value_name = "FILE")]
     key_file: PathBuf,
-    /// The file on this machine with restic's variables for the storage, as NAME=value lines, or an AWS
-    /// credentials file [default: the current variables, if the location stays]
+    /// A local file with restic's environment variables for the storage, as NAME=value lines, or an AWS credentials
+    /// file
+    /// [default: the current variables, if the location is unchanged]
     #[arg(long, value_name = "FILE")]
     env_file: Option<PathBuf>,
-    /// When the nightly backups begin, in UTC [default: the present time of day, at first 02:00]
+    /// When the nightly backups start, in UTC [default: the current setting, initially 02:00]
     #[arg(long, value_name = "HH:MM", value_parser = input::minute_of_day)]
     at: Option<u32>,
-    /// Spread the reading of all backed-up data over this many nightly checks. More days download less each night, and
-    /// 0 checks only the structure [default: the current value, at first 30]
+    /// Spread the verification of all backed-up data over this many nightly checks. A higher value downloads less each
+    /// night, and 0 checks only the repository structure [default: the current setting, initially 30]
     #[arg(long, value_name = "DAYS", value_parser = clap::value_parser!(u32).range(..=i64::from(VERIFY_DAYS_MAX)))]
     verify_days: Option<u32>,
     /// Return without waiting for the first backups
@@ -100,10 +104,10 @@ struct Set {
 }
 
 impl Command {
-    /// Runs the verb.
+    /// Runs the subcommand.
     ///
     /// # Errors
-    /// When a file cannot be used, the node does not answer, or the cluster refuses.
+    /// Fails if a file cannot be used, the node does not respond, or the cluster rejects the request.
     pub fn run(&self, context: &Context) -> Result<Output, Failure> {
         match &self.verb {
             None | Some(Verb::List) => list(context),
@@ -121,7 +125,7 @@ impl Command {
 
 impl Set {
     fn run(&self, context: &Context) -> Result<Output, Failure> {
-        // A mistyped command must leave no key file behind.
+        // Validate the arguments first, so that a mistyped command does not leave a key file behind.
         location::check(&self.location)?;
         let variables = self.env_file.as_deref().map(input::read_variables).transpose()?;
         let progress = ProgressOutput::new(context.style, context.global.json);
@@ -149,7 +153,7 @@ fn list(context: &Context) -> Result<Output, Failure> {
     let (mut page, mut output) = context.call(endpoint::BACKUPS_PAGE.request())?;
     let recorded = page.clone();
     let warnings = backups::compare_with_repositories(&context.client()?, &mut page)?;
-    // Only the corrected parts are replaced, so that the fields of a newer node stay.
+    // Replace only the corrected parts, to preserve any extra fields that a newer node has sent.
     if let Some(cluster) = &page.cluster
         && page.cluster != recorded.cluster
     {
@@ -165,7 +169,7 @@ fn list(context: &Context) -> Result<Output, Failure> {
 
 fn repair(context: &Context, workload: Option<&Name>, yes: bool) -> Result<Output, Failure> {
     let (page, _) = context.call(endpoint::BACKUPS_PAGE.request())?;
-    // Otherwise the request is rejected, with the reason.
+    // If there is no such backup, skip the prompt. The cluster rejects the request and gives the reason.
     if let Some(backup) = workload.map_or(page.cluster.as_ref(), |name| page.workloads.get(name)) {
         confirm(yes, &text::repair_question(workload, backup))?;
     }
@@ -174,7 +178,7 @@ fn repair(context: &Context, workload: Option<&Name>, yes: bool) -> Result<Outpu
     follow(context, answer, workload.map_or(Scope::Cluster, Scope::Workload), false, "")
 }
 
-/// A mistyped path of the key file looks like a wrong key.
+/// Explains a wrong-password error if the key file was just created, because its path was probably mistyped.
 fn explain_new_key(failure: Failure, key_file: &Path, is_new: bool) -> Failure {
     if !is_new || failure.details["cause"] != "wrong-password" {
         return failure;
@@ -186,7 +190,7 @@ fn explain_new_key(failure: Failure, key_file: &Path, is_new: bool) -> Failure {
     ))
 }
 
-/// Follows the backups that were asked for. The result ends with `ending`, also if the command is interrupted.
+/// Follows the requested backups. `ending` is appended to the output, even if the command is interrupted.
 fn follow(context: &Context, answer: Output, scope: Scope<'_>, no_wait: bool, ending: &str) -> Result<Output, Failure> {
     if no_wait {
         let human = format!("The backups begin. See how they go: postroad backups list{ending}");

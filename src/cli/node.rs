@@ -1,5 +1,5 @@
-//! `postroad node`: runs this node; `postroad node reload` replaces its worker;
-//! `postroad node list|show|drain|resume|remove` manage all of them.
+//! `postroad node`: runs the local node. `postroad node reload` replaces its worker, and
+//! `postroad node list|show|drain|resume|remove` manage the cluster's nodes.
 
 pub(super) mod reload;
 pub(super) mod role;
@@ -20,14 +20,15 @@ use postroad_host::output::{
 
 use super::{Context, confirm, describe_domain, segment, workload::drain};
 
-/// Run or reload this node; list, show, drain and remove nodes
+/// Run or reload this node, or manage the cluster's nodes
 #[derive(Debug, Args)]
 #[command(after_help = "Example: postroad node\n\n\
-                        Without a subcommand, runs this node in the foreground until SIGTERM or Ctrl-C, and then \
-                        stops it cleanly. Its replicas run on for up to ten minutes, so that a restart does not stop \
-                        them. The process is a supervisor: it starts a worker, which does the work, and restarts a \
-                        worker that crashes or hangs. SIGHUP applies the program and the configuration that are on \
-                        disk, and replaces the worker if that is needed. The node notifies systemd when it is ready.")]
+                        Without a subcommand, this runs the node in the foreground until it receives SIGTERM or \
+                        Ctrl-C, and then shuts it down cleanly. Its replicas keep running for up to ten minutes, so \
+                        a restart does not interrupt them.\n\n\
+                        The process is a supervisor. It starts a worker process, and restarts the worker if it \
+                        crashes or hangs. SIGHUP applies the binary and configuration that are on disk, and \
+                        replaces the worker if necessary. The node notifies systemd when it is ready.")]
 pub struct Command {
     #[command(subcommand)]
     verb: Option<Verb>,
@@ -35,16 +36,16 @@ pub struct Command {
 
 #[derive(Debug, Subcommand)]
 enum Verb {
-    /// Make further hosts nodes of the cluster, over ssh
+    /// Add hosts to the cluster over SSH
     #[command(after_help = "Example: postroad node add root@lon-1\n\n\
                             The command works like postroad setup. New hosts become control nodes until there are \
                             three, and plain nodes after that. The other nodes and their workloads keep running.")]
     Add(super::setup::Hosts),
-    /// List the nodes of the cluster, and which of them are alive
+    /// List the cluster's nodes and whether they are reachable
     #[command(after_help = "Example: postroad node list\n\n\
                             Nodes report every 5 s. A node that has not reported for 15 s is unreachable: it is \
-                            down, or cut off from the control nodes. The state is unknown while the leader does not \
-                            answer.")]
+                            either down or cut off from the control nodes. While the leader is not responding, the \
+                            state of the nodes is unknown.")]
     List,
     /// Show one node
     #[command(after_help = "Example: postroad node show web-1")]
@@ -52,27 +53,29 @@ enum Verb {
         /// The node's name
         name: String,
     },
-    /// Hand this node's open connections to the program and the configuration that are now on disk
+    /// Apply the binary and configuration that are on disk, without dropping open connections
     #[command(after_help = "Example: postroad node reload\n\n\
-                            A new worker checks the configuration, and an error changes nothing. It then takes over \
-                            the connections of links, workloads and database balancers. Replicas keep running. HTTP \
-                            requests get 30 s to finish. If the new worker is not ready within 30 s, the previous \
-                            program and configuration return.")]
+                            A new worker process checks the configuration first, and nothing changes if it is \
+                            invalid. The worker then takes over the connections of links, workloads and database \
+                            balancers. Replicas keep running, and HTTP requests get 30 s to finish. If the new \
+                            worker is not ready within 30 s, the node rolls back to the previous binary and \
+                            configuration.")]
     Reload {
         /// Reset connections that are not ready for the handover, and do not wait for long HTTP requests
         #[arg(long)]
         force: bool,
     },
-    /// Move all workload replicas off a node, and place no new ones on it
+    /// Move all workload replicas off a node, and stop placing new replicas on it
     #[command(after_help = "Example: postroad node drain web-1\n\n\
-                            A workload's only replica stops before the next one starts. Where a workload has \
-                            several, the old replica stops once its replacement serves. Nothing is moved if any \
-                            replica has nowhere to go. The node's relay is not affected: see postroad relay drain.")]
+                            If a workload has one replica, it stops before its replacement starts. If it has \
+                            several, the old replica stops once its replacement is serving. If any replica cannot \
+                            be placed on another node, nothing is moved. The node's relay is not affected: see \
+                            postroad relay drain.")]
     Drain {
         /// The node's name
         name: String,
     },
-    /// Let a drained node run workloads again
+    /// Allow a drained node to run workloads again
     #[command(after_help = "Example: postroad node resume web-1")]
     Resume {
         /// The node's name
@@ -80,53 +83,53 @@ enum Verb {
     },
     /// Remove a node from the cluster permanently, and revoke its certificates
     #[command(after_help = "Example: postroad node remove web-1 --yes\n\n\
-                            Use this for a host that is lost. On a host that still runs, use postroad leave. Switch \
-                            off a host that is only cut off before you remove it: it does not learn of its removal, \
-                            and its replicas keep running.")]
+                            Use this for a lost host. On a host that is still running, use postroad leave. If the \
+                            host is only unreachable, power it off before you remove it. Otherwise it does not \
+                            learn of its removal, and its replicas keep running.")]
     Remove {
         /// The node's name
         name: String,
         /// Do not ask for confirmation
         #[arg(long)]
         yes: bool,
-        /// For a stolen host: remove it from all links and workloads too, and list the secrets to change
+        /// For a stolen host: also remove the node from all links and workloads, and list the secrets to change
         #[arg(long)]
         force: bool,
     },
-    /// Make a node a plain node, a relay or a control node, while its links and workloads go on
+    /// Change a node's role (plain node, relay or control node) while its links and workloads keep running
     #[command(after_help = "Example: postroad node role web-1 relay --advertise web-1.example.com:9443\n\n\
-                            The node replaces its worker as in a reload, so no replica restarts and open connections \
-                            go on. A relay that becomes a plain node is drained first. After an interruption, run the \
-                            same command again.")]
+                            The node replaces its worker as in a reload, so replicas keep running and connections \
+                            stay open. A relay is drained before it becomes a plain node. If the command is \
+                            interrupted, run it again.")]
     Role(role::Arguments),
-    /// Let a reinstalled host take the place of its node, with a new key
+    /// Let a reinstalled host rejoin as its previous node, with a new key
     #[command(after_help = "Example: postroad node re-enroll web-1\n\n\
-                            Prints a command for the node's host, which is valid once and for 7 days. The node keeps \
-                            its name, links and workloads.")]
+                            Prints a command to run on the node's host. It can be used once, and expires after 7 \
+                            days. The node keeps its name, links and workloads.")]
     ReEnroll(super::lost_host::Arguments),
-    /// Finish an upgrade now: raise the cluster's format level, once every node runs the new release
+    /// Finish an upgrade now by raising the cluster's format level. Every node must run the new release
     #[command(after_help = "Example: postroad node raise-level --yes\n\n\
-                            The format level decides which releases can read the cluster's data. Until the level \
-                            rises, any node can go back to its previous release, and features of the next level are \
-                            refused. After a manual upgrade, the level rises automatically a day after the last \
-                            node was upgraded. It cannot be lowered.")]
+                            The format level determines which releases can read the cluster's data. Until it is \
+                            raised, you can roll any node back to its previous release, and features of the next \
+                            level are unavailable. After a manual upgrade, the level rises automatically one day \
+                            after the last node was upgraded. It cannot be lowered.")]
     RaiseLevel {
         /// Do not ask for confirmation
         #[arg(long)]
         yes: bool,
     },
-    /// Reset this node's time to the host's clock, after a clock that ran ahead was corrected
+    /// Reset this node's time to the host's clock, after you have corrected a clock that was ahead
     #[command(after_help = "Example: postroad node reset-time\n\n\
-                            A node's time never goes back by itself, so that nothing that has expired becomes valid \
-                            again. You are told when a reset is needed by: postroad status")]
+                            A node never moves its time backward automatically, so that nothing that has expired \
+                            becomes valid again. To see whether a reset is needed, run: postroad status")]
     ResetTime,
 }
 
 impl Command {
-    /// Runs the node, or the verb.
+    /// Runs the subcommand, or the node itself if there is no subcommand.
     ///
     /// # Errors
-    /// What kept the node from running, or that the node on this host does not answer or refuses.
+    /// Fails if the node cannot run, or if the local node does not respond or rejects the request.
     pub fn run(&self, context: &Context) -> Result<Output, Failure> {
         match &self.verb {
             None => run::run(context).map(|()| Output::default()),
@@ -184,7 +187,7 @@ struct UpgradeState {
 }
 
 impl UpgradeState {
-    /// The list is useful without this, so errors are ignored.
+    /// Ignores errors, because the node list is still useful without this information.
     fn query(context: &Context) -> Self {
         let status = context.call(endpoint::STATUS_SHOW.request()).ok();
         let run = context.call(endpoint::UPDATE_PAGE.request()).ok().and_then(|(page, _)| page.run);
@@ -195,7 +198,8 @@ impl UpgradeState {
     }
 }
 
-/// Which nodes do not read the format level, or what the next level waits for; nothing while all nodes are at the level.
+/// Describes which nodes do not support the current format level, or what the next level is waiting for. Returns `None`
+/// if all nodes are at the cluster's level.
 fn next_level(nodes: &[types::Node], level: Level, upgrade: &UpgradeState) -> Option<String> {
     let below: Vec<_> = nodes.iter().filter(|node| node.level.is_some_and(|reads| reads < level)).collect();
     if !below.is_empty() {

@@ -1,6 +1,6 @@
-//! `postroad setup` and `postroad node add`: make hosts nodes from the operator's machine, over ssh.
+//! `postroad setup` and `postroad node add`: turn hosts into nodes over SSH, from the operator's machine.
 //!
-//! Both look at each host (`look.sh`), make a plan of what is missing, show it, and take its steps (`steps.sh`).
+//! Both commands inspect each host (`look.sh`), plan the missing steps, show the plan, and run the steps (`steps.sh`).
 
 mod configuration;
 mod docker;
@@ -52,14 +52,16 @@ Next:
   postroad workload add shop --compose compose.yaml --service web --port 80 --url https://shop.example.org
       runs a Compose project, with a certificate";
 
-/// Set up a cluster on your servers from this machine, over ssh
+/// Set up a cluster on your servers from this machine, over SSH
 #[derive(Debug, Args)]
 #[command(after_help = "Example: postroad setup harbour root@ams-1 root@fra-1 root@par-1\n\n\
-                        The command looks at each host, shows a plan, and asks. It then installs this program, \
-                        writes the configuration and the systemd unit, and starts the nodes. The first three hosts \
-                        become control nodes and relays. Later commands on this machine go to the cluster.\n\n\
-                        Hosts need systemd, and a login as root or with sudo, whose password is asked for at a \
-                        terminal. After an interruption, run the same command again: it does only what is missing.")]
+                        The command inspects each host, shows a plan, and asks for confirmation. It then installs \
+                        this binary, writes the configuration and the systemd unit, and starts the nodes. The first \
+                        three hosts become control nodes and relays. Later commands on this machine are sent to the \
+                        cluster.\n\n\
+                        Each host needs systemd, and a login as root or with sudo. If sudo needs a password, the \
+                        command prompts for it on a terminal. If the command is interrupted, run it again. It \
+                        performs only the missing steps.")]
 pub struct Command {
     /// The cluster's name
     #[arg(value_name = "CLUSTER")]
@@ -70,72 +72,73 @@ pub struct Command {
 
 #[derive(Debug, Args)]
 pub(super) struct Hosts {
-    /// A host: user@host, an alias of your ssh configuration, ssh://user@host:port, or localhost
+    /// A host: user@host, an alias from your SSH configuration, ssh://user@host:port, or localhost
     #[arg(value_name = "TARGET", required = true)]
     targets: Vec<Target>,
-    /// Hosts that share power or an uplink; repeat for each site [default: each host is a site of its own]
+    /// Hosts that share power or an uplink. Repeat for each site [default: each host is its own site]
     #[arg(long = "site", value_name = "NAME=HOST,HOST", value_parser = inputs::site)]
     sites: Vec<Site>,
-    /// The name of a host's node [default: the first part of its host name]
+    /// The node name for a host [default: the first part of its host name]
     #[arg(long = "name", value_name = "HOST=NAME", value_parser = inputs::name)]
     names: Vec<(String, Name)>,
-    /// Where other nodes reach a control node [default: the address that ssh dials, port 9443]
+    /// The address at which other nodes reach a control node [default: the address that SSH connects to, port 9443]
     #[arg(long = "advertise", value_name = "HOST=ADDRESS", value_parser = inputs::address)]
     addresses: Vec<(String, String)>,
-    /// Install this Debian package, tarball or program, or choose from a directory; repeat for each processor
-    /// [default: this program]
+    /// Install this Debian package, tarball or binary, or choose one from a directory. Repeat for each CPU architecture
+    /// [default: this binary]
     #[arg(long, value_name = "FILE")]
     package: Vec<PathBuf>,
-    /// The public key, or its file, whose signed releases the hosts install in an update without ssh
+    /// The public key, or a file that contains it, that hosts trust to sign releases for updates without SSH
     #[arg(long, value_name = "KEY")]
     release_key: Option<String>,
     /// Do not install or start Docker and Compose
     #[arg(long)]
     no_docker: bool,
-    /// Do not install restic, which backups need
+    /// Do not install restic, which is required for backups
     #[arg(long)]
     no_restic: bool,
-    /// The file of the cluster's authority, on this machine [default: beside the context]
+    /// The local authority file (the cluster's root CA) [default: in the same directory as the context]
     #[arg(long, value_name = "FILE")]
     authority: Option<PathBuf>,
-    /// Read the authority's passphrase from this file instead of asking for it
+    /// Read the authority's passphrase from this file instead of prompting for it
     #[arg(long, value_name = "FILE")]
     passphrase_file: Option<PathBuf>,
-    /// Ask no questions, and follow the plan
+    /// Apply the plan without asking any questions
     #[arg(long)]
     yes: bool,
 }
 
-/// What is known of a cluster before its plan.
+/// What is known about a cluster before planning.
 struct ClusterInspection {
     inspected: Vec<InspectedHost>,
-    /// A control node that has answered, and its answer.
+    /// A client for a control node that responded, and the roster that it returned.
     answered: Option<(Client, Roster)>,
-    /// The name of the context to write, and what it holds now.
+    /// The name of the context to write. `saved` holds its current contents.
     context: Option<Name>,
     saved: Option<Saved>,
-    /// Whether hosts have got their nodes' release before the plan.
+    /// Whether any host's binary was updated to its node's release before planning.
     has_caught_up: bool,
 }
 
 impl Command {
-    /// Sets up the cluster, or what it still lacks.
+    /// Sets up the cluster, or the parts of it that are still missing.
     ///
     /// # Errors
-    /// When a host does not fit or does not answer, the plan is not confirmed, or a step fails.
+    /// Fails if a host is unsuitable or unreachable, the plan is not confirmed, or a step fails.
     pub fn run(&self, context: &Context) -> Result<Output, Failure> {
         let (desired, bytes) = self.hosts.desired(self.cluster.clone())?;
         let saved = Saved::read(&self.cluster)?;
         let known: Vec<Target> = saved.iter().flat_map(Saved::targets).collect();
         let mut inspected = self.hosts.look(&desired, known.clone())?;
-        // This comes before the plan, because an old program of a host may not let the command reach its node.
+        // Do this before planning, because an old binary on a host may prevent the command from reaching its node.
         let has_caught_up = host_program::catch_up(&desired, &bytes, &inspected, self.hosts.yes)?;
         if has_caught_up {
             inspected = self.hosts.look(&desired, known)?;
         }
         let members = inspected.iter().filter_map(|inspected| Some((inspected, inspected.member_of(&self.cluster)?)));
         let controls = members.filter(|(_, member)| member.is_running && highest(&member.roles) == Role::Control);
-        // The context's own hosts say which cluster is meant, and the newest node may not have the log yet.
+        // Prefer the context's hosts, because they identify the intended cluster. Then prefer the oldest node, because
+        // the newest node may not have the log yet.
         let control = controls.min_by_key(|(inspected, member)| (inspected.is_named, member.id));
         let control = control.map(|(inspected, _)| Client::over_ssh(vec![inspected.target.clone()]));
         let answered = control.map(|client| steps::roster(&client).map(|roster| (client, roster))).transpose()?;
@@ -151,7 +154,7 @@ impl Command {
 impl Hosts {
     /// `postroad node add`.
     pub(super) fn add(&self, context: &Context) -> Result<Output, Failure> {
-        // The client records its changes separately, so that no trace is printed. The last one would show only a token.
+        // Record this client's changes separately, so that no trace is printed. The last trace would only show a token.
         let client = context.client()?.noting(LastChange::default());
         let saved = context.saved()?;
         let (status, _) = client.call(endpoint::STATUS_SHOW.request())?;
@@ -200,11 +203,11 @@ impl Hosts {
         Ok((desired, bytes))
     }
 
-    /// Looks at the targets, and then at those of `known` that answer.
+    /// Inspects the targets, and then the hosts in `known` that respond.
     fn look(&self, desired: &DesiredCluster, mut known: Vec<Target>) -> Result<Vec<InspectedHost>, Failure> {
         say(&format!("looking at {}", plural(self.targets.len() as u64, "host")));
         if passphrase::is_interactive() {
-            // The questions of several logins would be mixed up.
+            // Log in to one host at a time, so that the prompts are not interleaved.
             self.targets.iter().try_for_each(shell::log_in)?;
         }
         known.retain(|target| !self.targets.contains(target));
@@ -228,7 +231,7 @@ impl Hosts {
     ) -> Result<Output, Failure> {
         let ClusterInspection { inspected, answered, context: name, saved, has_caught_up } = survey;
         let (client, roster) = answered.unzip();
-        // Also where an interrupted run has created the cluster.
+        // This also counts as a setup if an interrupted run has already created the cluster.
         let is_setup = roster
             .as_ref()
             .is_none_or(|roster| roster.nodes.iter().all(|node| named(&inspected, &desired, &node.name)));
@@ -260,7 +263,7 @@ impl Hosts {
         let warnings = work.prepare()?;
         records.save()?;
         work.complete()?;
-        // A node that was stopped can tell only now which address it has kept.
+        // A node that was stopped can report its existing address only now that it is running.
         if plan.named().any(Host::keeps_unknown_address) {
             plan.learn_addresses(&steps::roster(&client)?);
         }
@@ -286,7 +289,7 @@ impl Hosts {
     }
 }
 
-/// Whether the command names the host of this node.
+/// Whether this node's host was given on the command line.
 fn named(inspected: &[InspectedHost], desired: &DesiredCluster, node: &str) -> bool {
     inspected.iter().any(|inspected| {
         inspected.is_named && inspected.member_of(&desired.cluster).is_some_and(|member| member.name.as_str() == node)

@@ -1,4 +1,4 @@
-//! `postroad update`: installs a release on every node of the cluster, while connections stay open.
+//! `postroad update`: installs a signed release on every node of the cluster, without dropping connections.
 
 mod follow;
 pub(super) mod own_release;
@@ -19,11 +19,12 @@ use postroad_host::output::{errors::Failure, result::Output};
 use self::follow::Follow;
 use super::{Context, confirm, setup::host_program};
 
-/// Install a release on every node, while connections stay open
+/// Install a signed release on every node, without SSH or dropped connections
 #[derive(Debug, Args)]
 #[command(after_help = "Example: postroad update start postroad-0.3.0.tar.gz\n\n\
-                        A node installs only a release that is signed by a key in its own configuration, under \
-                        [update] keys. To install this machine's release over ssh, with no key: postroad upgrade")]
+                        The release is distributed through the cluster. A node installs it only if it is signed by \
+                        a key that is listed under [update] keys in the node's own configuration.\n\n\
+                        To install this machine's release over SSH, without a signing key, use: postroad upgrade")]
 pub struct Command {
     #[command(subcommand)]
     verb: Verb,
@@ -31,28 +32,28 @@ pub struct Command {
 
 #[derive(Debug, Subcommand)]
 enum Verb {
-    /// Show what an update would do to each node and what it would interrupt, and change nothing
+    /// Show what an update would do to each node and what it would interrupt, without changing anything
     #[command(after_help = "Example: postroad update plan postroad-0.3.0.tar.gz")]
     Plan(start::Release),
     /// Upload a release, install it node by node, and show the progress
     #[command(after_help = "Example: postroad update start postroad-0.3.0.tar.gz\n\n\
-                            Relays go first, then the other nodes, then the control nodes. The update stops at the \
-                            first node that fails. It continues if this command is interrupted.")]
+                            Relays are updated first, then plain nodes, and then control nodes. The update stops at \
+                            the first node that fails. It continues even if this command is interrupted.")]
     Start(start::Start),
-    /// Show how far the latest update has come on each node
+    /// Show the progress of the latest update on each node
     #[command(after_help = "Example: postroad update status --follow")]
     Status {
-        /// Show the progress until the update ends
+        /// Keep showing progress until the update finishes
         #[arg(long)]
         follow: bool,
     },
-    /// Stop the update after the nodes that are being replaced now
+    /// Pause the update after the nodes that are currently being updated
     #[command(after_help = "Example: postroad update pause")]
     Pause,
-    /// Continue a paused or failed update, or repeat it for the nodes that it has skipped
+    /// Resume a paused or failed update, or repeat it for the nodes that it skipped
     #[command(after_help = "Example: postroad update retry --skip web-4")]
     Retry {
-        /// Leave this node out; may be repeated
+        /// Skip this node. Can be repeated
         #[arg(long, value_name = "NODE")]
         skip: Vec<String>,
         /// Reset the connections that a node cannot hand over, instead of failing
@@ -61,17 +62,17 @@ enum Verb {
         #[command(flatten)]
         follow: Follow,
     },
-    /// End the update, and leave each node on the release that it runs now
+    /// Abort the update, and leave each node on its current release
     #[command(after_help = "Example: postroad update abandon --yes")]
     Abandon {
-        /// Do not ask
+        /// Do not ask for confirmation
         #[arg(long)]
         yes: bool,
     },
-    /// Take every node that the latest update has changed back to its previous release
+    /// Roll back every node that the latest update changed to its previous release
     #[command(after_help = "Example: postroad update restore --yes")]
     Restore {
-        /// Do not ask
+        /// Do not ask for confirmation
         #[arg(long)]
         yes: bool,
         /// Reset the connections that a node cannot hand over, instead of failing
@@ -80,10 +81,10 @@ enum Verb {
         #[command(flatten)]
         follow: Follow,
     },
-    /// Give up the way back, and raise the format level if the release brings a new one
+    /// Make the update permanent, and raise the format level if the release has a new one. You can no longer roll back
     #[command(after_help = "Example: postroad update confirm --yes")]
     Confirm {
-        /// Do not ask
+        /// Do not ask for confirmation
         #[arg(long)]
         yes: bool,
     },
@@ -92,10 +93,10 @@ enum Verb {
 }
 
 impl Command {
-    /// Runs the verb.
+    /// Runs the subcommand.
     ///
     /// # Errors
-    /// When no control node answers, a rule refuses, or the update fails.
+    /// Fails if no control node responds, a rule rejects the request, or the update fails.
     pub fn run(&self, context: &Context) -> Result<Output, Failure> {
         match &self.verb {
             Verb::Plan(release) => release.plan(context),
@@ -143,7 +144,7 @@ impl Command {
     }
 }
 
-/// Asks before a change to the latest update, unless there is none to change.
+/// Asks for confirmation before changing the latest update. Fails without asking if there is no update.
 fn confirm_change(context: &Context, yes: bool, what: &str) -> Result<(), Failure> {
     if !yes && context.call(endpoint::UPDATE_PAGE.request())?.0.run.is_none() {
         return Err(no_run().into());

@@ -1,5 +1,5 @@
-//! What `backups set` reads on the operator's machine: the key, restic's variables and the time of day. No message
-//! quotes the content of a file.
+//! Reads the local inputs of `backups set`: the key, restic's environment variables and the start time. Error messages
+//! never quote the contents of a file.
 
 use std::{
     collections::BTreeMap,
@@ -32,7 +32,7 @@ pub(super) fn minute_of_day(text: &str) -> Result<u32, String> {
     }
 }
 
-/// The key in a file, and whether that was made just now.
+/// Returns the key in a file, and whether the file was just created.
 pub(super) fn read_or_make_key(path: &Path) -> Result<(String, bool), Failure> {
     if path.exists() {
         return Ok((read_key(path)?, false));
@@ -55,21 +55,21 @@ pub(in crate::cli) fn read_key(path: &Path) -> Result<String, Failure> {
     Ok(key)
 }
 
-/// The key is on the disk when this returns, because nothing else may depend on a key that could still be lost.
+/// Generates a key and syncs it to disk before returning, so that nothing depends on a key that could still be lost.
 fn make_key(path: &Path) -> io::Result<String> {
     let mut bytes = [0; 32];
     SystemEntropy.fill(&mut bytes);
     let key = HEXLOWER.encode(&bytes);
     let mut file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(path)?;
     if let Err(error) = init::write(&mut file, format!("{key}\n").as_bytes(), path) {
-        // The next command would take half a key for the operator's own.
+        // Otherwise the next run would mistake a partially written key for the operator's key.
         let _ = fs::remove_file(path);
         return Err(error);
     }
     Ok(key)
 }
 
-/// The variables in a file. Warnings are printed immediately, because they may explain a failure that follows.
+/// Reads the variables from a file. Warnings are printed immediately, because they may explain a later failure.
 pub(in crate::cli) fn read_variables(path: &Path) -> Result<BTreeMap<String, String>, Failure> {
     let shown = quoted_path(path);
     let text = read_text(path, SECRET_BYTES_MAX).map_err(|error| {

@@ -1,4 +1,4 @@
-//! What the verbs of `postroad backups` print.
+//! Formats the output of the `postroad backups` subcommands.
 
 use std::{path::Path, time::Duration};
 
@@ -18,12 +18,12 @@ use postroad_host::output::{
     table::Table,
 };
 
-/// Whose backup it is. Without a workload, it is that of the cluster's own state.
+/// Names what a backup covers: a workload, or the cluster state if there is no workload.
 fn subject(workload: Option<&Name>) -> String {
     workload.map_or_else(|| "the cluster".to_owned(), |name| format!("workload {name}"))
 }
 
-/// Where and when backups are made.
+/// Describes the backup location and schedule.
 pub(super) fn schedule(page: &BackupPage) -> String {
     match (&page.location, &page.at) {
         (Some(location), Some(at)) => format!("Backups go to {location}, every night at {at} UTC"),
@@ -85,7 +85,7 @@ pub(super) fn list(page: &BackupPage, style: Style) -> String {
     lines.join("\n")
 }
 
-/// Why the latest try failed and what a check found, and on the last line what to do.
+/// Describes why the latest attempt failed and any damage that a check found. The last line says what to do.
 fn problems(workload: Option<&Name>, backup: &BackupStatus) -> Vec<String> {
     let subject = subject(workload);
     let mut lines = Vec::new();
@@ -97,7 +97,7 @@ fn problems(workload: Option<&Name>, backup: &BackupStatus) -> Vec<String> {
     lines
 }
 
-/// What `backups repair` asks the operator to confirm.
+/// Returns the confirmation prompt of `backups repair`.
 pub(super) fn repair_question(workload: Option<&Name>, backup: &BackupStatus) -> String {
     let subject = subject(workload);
     let mut question = format!("backups of {subject} that are still damaged after a new backup will be deleted");
@@ -108,7 +108,7 @@ pub(super) fn repair_question(workload: Option<&Name>, backup: &BackupStatus) ->
     format!("{question}, including the files in them that are intact")
 }
 
-/// What has gone wrong in the last backups without spoiling them.
+/// Returns the warnings of the latest backups, which succeeded despite them.
 pub(super) fn warnings(page: &BackupPage, scope: Scope<'_>) -> Vec<String> {
     let mut warnings = Vec::new();
     for (workload, backup) in asked_for(page, scope) {
@@ -125,7 +125,7 @@ pub(super) fn warnings(page: &BackupPage, scope: Scope<'_>) -> Vec<String> {
     warnings
 }
 
-/// What each backup that was asked for is doing now.
+/// Describes the current step of each requested backup.
 pub(super) fn steps(page: &BackupPage, scope: Scope<'_>) -> Vec<String> {
     let mut steps = Vec::new();
     for (workload, backup) in asked_for(page, scope) {
@@ -139,7 +139,7 @@ pub(super) fn steps(page: &BackupPage, scope: Scope<'_>) -> Vec<String> {
     steps
 }
 
-/// How each backup that was asked for has ended.
+/// Describes the result of each requested backup.
 pub(super) fn results(page: &BackupPage, scope: Scope<'_>, outcome: Outcome) -> String {
     let mut lines = Vec::new();
     for (workload, backup) in asked_for(page, scope) {
@@ -147,7 +147,7 @@ pub(super) fn results(page: &BackupPage, scope: Scope<'_>, outcome: Outcome) -> 
         if backup.is_requested {
             let why = backup.obstacle.as_ref().map(|obstacle| format!(", since {obstacle}")).unwrap_or_default();
             lines.push(format!("the backup of {subject} has not ended yet{why}"));
-            // Its failure is that of an earlier try.
+            // The recorded failure belongs to an earlier attempt.
             lines.extend(problems(workload, &BackupStatus { failure: None, ..backup.clone() }));
             continue;
         }
@@ -171,7 +171,7 @@ pub(super) fn results(page: &BackupPage, scope: Scope<'_>, outcome: Outcome) -> 
     lines.join("\n")
 }
 
-/// The end of the result of `backups set`, which begins with an empty line.
+/// Returns the last part of the `backups set` output, which lists what to keep safe. It starts with an empty line.
 pub(super) fn what_to_keep(location: &str, key_file: &Path, env_file: Option<&Path>) -> String {
     let variables = match env_file {
         Some(file) => format!("its variables in {}", quoted_path(file)),
@@ -187,7 +187,7 @@ pub(super) fn what_to_keep(location: &str, key_file: &Path, env_file: Option<&Pa
     )
 }
 
-/// The result of `backups disable`. `location` is where they went before.
+/// Returns the output of `backups disable`. `location` is the previous backup location.
 pub(super) fn disabled(location: Option<&str>) -> String {
     let Some(location) = location else { return "backups are off already".to_owned() };
     format!(

@@ -1,5 +1,4 @@
-//! Reads the storage's credentials from `--env-file`, in the forms in which providers hand them out. No message quotes
-//! a value.
+//! Parses the storage credentials in `--env-file`, in the formats that providers supply. Messages never quote a value.
 
 use std::collections::BTreeMap;
 
@@ -10,7 +9,7 @@ use postroad_cluster::{
 };
 use postroad_services::workload::environment_file::{Parsed, parse};
 
-/// The names that the providers' own tools use, with the name that restic and every release of the hosts accept.
+/// Maps the names that providers' tools use to the names that restic and all Postroad releases accept.
 const ALIASES: [(&str, &str); 9] = [
     ("AWS_REGION", "AWS_DEFAULT_REGION"),
     ("AWS_SECURITY_TOKEN", "AWS_SESSION_TOKEN"),
@@ -26,7 +25,7 @@ const ALIASES: [(&str, &str); 9] = [
 #[derive(Debug, Default)]
 pub(super) struct Variables {
     pub(super) values: BTreeMap<String, String>,
-    /// Each starts with `line N`.
+    /// Each warning starts with `line N`.
     pub(super) warnings: Vec<String>,
 }
 
@@ -39,7 +38,7 @@ fn canonical(name: &str) -> &str {
     ALIASES.iter().find(|(alias, _)| *alias == name).map_or(name, |(_, canonical)| canonical)
 }
 
-/// The name that a line assigns.
+/// Returns the name of the variable that a line assigns.
 fn assigned_name(line: &str) -> Option<&str> {
     let (start, _) = line.split_once('=')?;
     let is_comment = start.trim_start().starts_with(['#', ';']);
@@ -51,7 +50,7 @@ fn profile_name(line: &str) -> Option<&str> {
     Some(name.strip_prefix("profile ").unwrap_or(name).trim())
 }
 
-/// Converts one profile of an AWS credentials file to assignments. Every line keeps its number.
+/// Converts one profile of an AWS credentials file to assignments, preserving line numbers.
 fn from_profiles(text: &str, warnings: &mut Vec<String>) -> Result<String, Refusal> {
     let profiles: Vec<&str> = text.lines().filter_map(profile_name).collect();
     let chosen = match profiles[..] {
@@ -98,7 +97,7 @@ fn from_csv(text: &str) -> Option<String> {
     rows.next().is_none().then(|| format!("AWS_ACCESS_KEY_ID={id}\nAWS_SECRET_ACCESS_KEY={secret}"))
 }
 
-/// What a value has that is probably a mistake of copying. A password may really have it, so this is only a warning.
+/// Detects a likely copy-and-paste mistake in a value. A real password could look the same, so this is only a warning.
 fn suspicion(value: &str) -> Option<&'static str> {
     let is_invisible = |letter: char| {
         (letter.is_whitespace() && !letter.is_ascii())
@@ -109,7 +108,7 @@ fn suspicion(value: &str) -> Option<&'static str> {
             !name.is_empty() && name.bytes().all(|letter| matches!(letter, b'A'..=b'Z' | b'0'..=b'9' | b'_'))
         })
     };
-    // Quotes that end before a second assignment are removed together with the space after them.
+    // If a quoted value is followed by a second assignment, parsing removes the quotes and the space after them.
     let has_known_name =
         VARIABLES.iter().chain(ALIASES.iter().map(|(alias, _)| alias)).any(|name| value.contains(&format!("{name}=")));
     if value.contains(['“', '”', '„', '‘', '’', '‚', '«', '»']) {
@@ -127,7 +126,8 @@ fn suspicion(value: &str) -> Option<&'static str> {
     }
 }
 
-/// A line that is not understood is rejected, because a credential that is missing or too long shows only as a denial.
+/// Rejects any line that it cannot parse, because the only symptom of a missing or overlong credential is that the
+/// storage denies access.
 pub(super) fn parse_variables(text: &str) -> Result<Variables, Refusal> {
     let mut warnings = Vec::new();
     let mut text = text.replace("\r\n", "\n").replace('\r', "\n");
@@ -144,7 +144,7 @@ pub(super) fn parse_variables(text: &str) -> Result<Variables, Refusal> {
         return Err(invalid(format!("the # in line {line} would be part of the value")));
     }
 
-    // The last assignment of a variable counts, under whichever of its names.
+    // The last assignment to a variable wins, regardless of which alias it uses.
     let lines_of = |name: &str| -> Vec<usize> {
         let numbered = text.lines().zip(1..);
         numbered.filter(|(line, _)| assigned_name(line) == Some(name)).map(|(_, number)| number).collect()

@@ -26,14 +26,14 @@ use crate::{
 
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// A request fails if its worker exits. So many in a row fail only if the supervisor has ended too.
+/// A request fails if its worker exits. This many consecutive failures mean that the supervisor has exited too.
 const FAILURES_MAX: u32 = 10;
 
-/// The supervisor's own limits for one reload add up to three minutes.
+/// The supervisor's timeouts for one reload add up to three minutes.
 const TIMEOUT: Duration = Duration::from_mins(4);
 
 pub(super) fn run(context: &Context, force: bool) -> Result<Output, Failure> {
-    // The configuration names the socket. If it has an error, the reload would be refused for the same one.
+    // The socket's path comes from the configuration. If that is invalid, the reload would fail with the same error.
     let client = context.client()?;
     let asked = context.block_on(client.fetch(&endpoint::PROCESS_RELOAD.with(&ReloadRequest { force })));
     let asked = asked.map_err(|failure| if client.target().is_some() { failure } else { doubt_the_place(failure) })?;
@@ -59,8 +59,8 @@ pub(super) fn run(context: &Context, force: bool) -> Result<Output, Failure> {
         .hint("It goes on; its outcome is shown by: postroad status --verbose"))
 }
 
-/// Rewords the failure to reach the node. It may still run in the directory that its configuration named before an
-/// edit.
+/// Rewords an error about an unreachable node. If the configuration was edited, the node may still be running in its
+/// previous data directory.
 fn doubt_the_place(failure: Failure) -> Failure {
     let Some(start) = failure.hint.clone() else { return failure };
     if failure.kind != Kind::Unreachable {
@@ -86,7 +86,7 @@ fn result(reload: &Reload, report: &Report, force: bool) -> Result<Output, Failu
             let human = format!("worker {worker} runs release {release}; {}", connections(reload));
             return Ok(Output::new(data, human).warn(report.warnings.clone()));
         }
-        // Only a program that runs can name an error of its own.
+        // An error code means that the new binary ran and reported the problem itself.
         Outcome::Refused => Failure::refused("RELOAD_REFUSED", message).hint(match reload.code {
             Some(_) => "Correct that, and reload again. To check the configuration: postroad config check",
             None => "Install a working program at that path, and reload again",
@@ -126,7 +126,7 @@ fn ending(reload: &Reload) -> String {
     }
 }
 
-/// What `status` says of the node's processes.
+/// Returns the lines of `status` that describe the node's processes.
 pub(in crate::cli) fn status_lines(report: &Report, now: WallTime) -> Vec<String> {
     let Report { supervisor, worker, release, program, why, .. } = report;
     let ago = |ms| format::relative_time(WallTime(ms), now);

@@ -18,19 +18,19 @@ use crate::cli::{Context, control, host_port, passphrase, read, segment};
 
 const LOOK_INTERVAL: Duration = Duration::from_millis(250);
 
-/// How long one step may take. The longest is a drain, which ends after 10 minutes.
+/// The timeout for one step. The longest step is a drain, which takes at most 10 minutes.
 const STEP_TIMEOUT: Duration = Duration::from_mins(11);
 
-/// How long the node or the leader may be silent. A new worker or an election takes less.
+/// How long the node or the leader may be unresponsive. Replacing a worker or electing a leader takes less time.
 const SILENCE_MAX: Duration = Duration::from_secs(45);
 
 #[derive(Clone, Copy, Debug, ValueEnum)]
 enum NewRole {
     /// Only uses links and runs workloads
     Node,
-    /// Also carries the connections of others, and votes on leases
+    /// Also relays other nodes' connections, and votes on leases
     Relay,
-    /// Also holds the cluster's state, and votes on it
+    /// Also stores the cluster state, and votes on changes to it
     Control,
 }
 
@@ -38,15 +38,15 @@ enum NewRole {
 pub(in crate::cli) struct Arguments {
     /// The node's name
     name: String,
-    /// Its new role
+    /// The new role
     role: NewRole,
-    /// The address at which other nodes reach a relay or control node [default: the one that it has]
+    /// The address at which other nodes reach a relay or control node [default: its current address]
     #[arg(long, value_name = "HOST:PORT", value_parser = host_port)]
     advertise: Option<String>,
-    /// The encrypted authority file, with which a new control node gets its vote
+    /// The encrypted authority file (the cluster's root CA), which is needed to make a new control node a voter
     #[arg(long, value_name = "FILE")]
     authority: Option<PathBuf>,
-    /// Read the authority's passphrase from this file instead of asking for it
+    /// Read the authority's passphrase from this file instead of prompting for it
     #[arg(long, value_name = "FILE", requires = "authority")]
     passphrase_file: Option<PathBuf>,
 }
@@ -58,7 +58,7 @@ impl Arguments {
             NewRole::Relay => Role::Relay,
             NewRole::Control => Role::Control,
         };
-        // First, so that a wrong passphrase changes nothing.
+        // Open the authority first, so that a wrong passphrase changes nothing.
         let file = if role == Role::Control { self.authority.as_ref() } else { None };
         let authority = file.map(|file| passphrase::open_authority_file(file, self.passphrase_file.as_deref()));
         let authority = authority.transpose()?;
@@ -69,8 +69,8 @@ impl Arguments {
     }
 }
 
-/// Changes a role through the control node behind `client`, and tells what it waits for. Without an authority, a new
-/// control node gets no vote.
+/// Changes a node's role through the control node that `client` connects to, and reports what the change is waiting
+/// for. Without an authority, a new control node does not become a voter.
 pub(in crate::cli) fn change(
     client: &Client,
     name: &str,
@@ -102,7 +102,7 @@ pub(in crate::cli) fn change(
             return Ok(output);
         };
         match (to_certify.filter(|keys| keys.node == id), authority) {
-            // One set of keys is certified, whatever the cluster asks for.
+            // Certify at most one set of keys, even if the cluster asks for more.
             (Some(keys), Some(authority)) if wanted.certificate.is_none() => {
                 wanted.certificate = Some(control::certify(authority, &keys)?);
             }
@@ -130,7 +130,7 @@ pub(in crate::cli) fn change(
     }
 }
 
-/// Whether a failure may come from a worker that is being replaced, or from an election.
+/// Whether a failure may be transient, caused by a worker being replaced or by an election.
 fn is_passing(failure: &Failure) -> bool {
     matches!(failure.kind, Kind::Unreachable | Kind::TimedOut)
         || matches!(&*failure.code, "NODE_SILENT" | "NO_API" | "CONTROL_NOT_A_MEMBER" | "CONTROL_LEARNER_BEHIND")

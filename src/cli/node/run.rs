@@ -1,5 +1,5 @@
-//! `postroad node` without a verb, which runs the node. The process that the user starts becomes the supervisor, and
-//! the supervisor runs the same command again in each worker.
+//! `postroad node` without a subcommand: runs the node. The process that the user starts becomes the supervisor, which
+//! runs the same command again for each worker.
 
 use postroad_host::{
     config::Loaded,
@@ -26,7 +26,7 @@ pub(super) fn run(context: &Context) -> Result<(), Failure> {
     }
 }
 
-/// Turns this process into the supervisor. It returns only with an error.
+/// Turns this process into the supervisor. Returns only on error.
 fn become_supervisor(context: &Context) -> Result<(), Failure> {
     let plan = Plan::new()?;
     let config = context.locate_node()?;
@@ -35,7 +35,7 @@ fn become_supervisor(context: &Context) -> Result<(), Failure> {
     plan.supervise(Some(config.node.data)).map(drop)
 }
 
-/// Reads the configuration, waits until the last worker has ended, and runs the node.
+/// Reads the configuration, waits for the previous worker to exit, and runs the node.
 fn run_worker(context: &Context, launch: &Launch) -> Result<(), Failure> {
     supervisor::enter_worker(launch)?;
     let loaded = context.load_config()?;
@@ -50,7 +50,8 @@ fn run_worker(context: &Context, launch: &Launch) -> Result<(), Failure> {
     boot::run(&loaded)
 }
 
-/// Looks for errors that would keep this worker from starting. The old worker still runs, so an error costs nothing.
+/// Checks for errors that would prevent this worker from starting. The old worker is still running, so failing here
+/// causes no downtime.
 fn check_candidate(loaded: &Loaded, launch: &Launch) -> Result<(), Failure> {
     let data = &loaded.config.node.data;
     if let Some(running) = &launch.data
@@ -61,7 +62,7 @@ fn check_candidate(loaded: &Loaded, launch: &Launch) -> Result<(), Failure> {
         return Err(Failure::failed("CONFIG_INVALID", message));
     }
     config::start::check(loaded)?;
-    // The old worker has the directory's lock, so only the headers of the files are read.
+    // The old worker holds the directory lock, so read only the file headers.
     let directory = DataDirectory::open_unlocked(data)?;
     Databases::check_headers(&directory).map_err(boot::stored)
 }

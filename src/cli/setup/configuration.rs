@@ -1,4 +1,4 @@
-//! A host's `postroad.toml`. Keys are added to it, and everything else in it stays as its operator wrote it.
+//! Edits a host's `postroad.toml`. Keys are added, and the rest of the file stays as the operator wrote it.
 
 use std::{fmt, path::Path};
 
@@ -13,10 +13,10 @@ pub(super) const PATH: &str = "/etc/postroad/postroad.toml";
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Edit {
-    /// The section, a full stop and the name.
+    /// The key, as `section.name`.
     pub(super) key: &'static str,
     pub(super) value: String,
-    /// The operator's value, which only a flag replaces.
+    /// The value that the operator had set. Only a command-line flag overrides it.
     pub(super) before: Option<String>,
 }
 
@@ -39,7 +39,7 @@ impl Configuration {
         if let Some(error) = content.errors.first() {
             return Err(error.to_string());
         }
-        // The parser's own message would quote a line, which may hold a password.
+        // Do not use the parser's message, because it quotes a line, which may contain a password.
         Ok(Self { document: text.parse().map_err(|_| format!("{PATH} is not TOML"))?, content })
     }
 
@@ -49,7 +49,7 @@ impl Configuration {
         found.map(|(_, (value, _))| cleaned(&value.to_string(), 2_000))
     }
 
-    /// The text with the values that another host has for these keys.
+    /// Returns the file's text, with the values of these keys copied from another host.
     pub(super) fn with_keys_of(mut self, other: &Self, keys: &[&keys::Key]) -> String {
         for key in keys {
             let Some(mut value) =
@@ -63,9 +63,9 @@ impl Configuration {
         self.document.to_string()
     }
 
-    /// The text with these values.
+    /// Returns the file's text with these edits applied.
     pub(super) fn with(mut self, edits: &[Edit]) -> String {
-        // New sections go below a file of comments, such as the package's.
+        // If the file contains only comments, as the packaged file does, add the new sections below them.
         let comments =
             if self.document.is_empty() { std::mem::take(&mut self.document).to_string() } else { String::new() };
         for Edit { key, value, .. } in edits {

@@ -1,4 +1,4 @@
-//! Whether a host can run containers, and which packages of its distribution would let it.
+//! Determines whether a host can run containers, and which distribution packages it needs for that.
 
 use super::facts::Facts;
 
@@ -7,18 +7,18 @@ const COMPOSE_OLDEST: (u32, u32) = (2, 0);
 
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Docker {
-    /// What to install before the engine is started. There is no step if the host needs neither.
+    /// The packages to install before starting the engine. `None` if there is nothing to install or start.
     pub(super) install: Option<Vec<&'static str>>,
     pub(super) has_engine: bool,
     pub(super) has_compose: bool,
     pub(super) note: Option<String>,
 }
 
-/// The packages of the engine and of Compose, where the distribution's are new enough. A new host has no lists of
-/// packages yet, and fetching them would be a change, so the package manager cannot be asked.
+/// Returns the packages for the engine and for Compose, if the distribution's versions are recent enough. The package
+/// manager cannot be queried, because a new host has no package lists yet, and fetching them would modify the host.
 fn packages(facts: &Facts) -> (&'static [&'static str], Option<&'static str>) {
     match (facts.text("distribution").as_str(), facts.version("release").map(|(major, _)| major)) {
-        // Their docker-compose has version 1.
+        // These releases ship Compose version 1.
         ("debian", Some(11 | 12)) => (&["docker.io"], None),
         ("debian", Some(13..) | None) => (&["docker.io", "docker-cli"], Some("docker-compose")),
         ("ubuntu", Some(22..)) => (&["docker.io"], Some("docker-compose-v2")),
@@ -52,13 +52,13 @@ pub(super) fn plan(facts: &Facts, may_install: bool) -> Docker {
         }
         install.extend(engine);
     }
-    // The distribution's Compose would bring its own engine along, in place of another one.
+    // The distribution's Compose package would pull in its own engine, replacing an engine from another source.
     let compose = match facts.text("docker-package").as_str() {
         "docker-ce" => Some("docker-compose-plugin"),
         "" if install.is_empty() => None,
         _ => own_compose,
     };
-    // A build from source calls itself "dev".
+    // A build from source reports its version as "dev".
     let had_compose =
         !facts.text("compose").is_empty() && facts.version("compose").is_none_or(|version| version >= COMPOSE_OLDEST);
     let compose = if may_install && !had_compose { compose } else { None };

@@ -1,4 +1,4 @@
-//! What `look.sh` has found on a host. The host may say anything, so its text is cleaned before it is shown.
+//! The facts that `look.sh` collected from a host. The host is untrusted, so its text is sanitized before it is shown.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -15,14 +15,14 @@ use crate::cli::service::inspect::Membership;
 
 const MARK: &str = "@postroad ";
 
-/// The most that is shown of one fact. The longest is a sentence about the data directory.
+/// The maximum displayed length of one fact. The longest fact is a sentence about the data directory.
 const SHOWN_MAX: usize = 400;
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct Facts(BTreeMap<String, Vec<String>>);
 
 impl Facts {
-    /// Lines without the mark are those of the login shell.
+    /// Ignores lines without the marker, which come from the login shell.
     pub(super) fn parse(output: &str) -> Self {
         let mut facts = Self::default();
         for line in output.lines().filter_map(|line| line.strip_prefix(MARK)) {
@@ -36,12 +36,12 @@ impl Facts {
         self.0.contains_key(key)
     }
 
-    /// The host's own words, which are not cleaned.
+    /// Returns the raw, unsanitized values.
     pub(super) fn all(&self, key: &str) -> impl Iterator<Item = &str> {
         self.0.get(key).into_iter().flatten().map(String::as_str)
     }
 
-    /// It is empty if the host has said nothing.
+    /// Returns the sanitized value, or an empty string if the host did not report the fact.
     pub(super) fn text(&self, key: &str) -> String {
         cleaned(self.all(key).last().unwrap_or_default(), SHOWN_MAX)
     }
@@ -50,7 +50,7 @@ impl Facts {
         HEXLOWER.decode(self.all(key).last()?.as_bytes()).ok()
     }
 
-    /// The first two numbers in a text such as `Docker version 20.10.24`.
+    /// Returns the first two numbers in a string such as `Docker version 20.10.24`.
     pub(super) fn version(&self, key: &str) -> Option<(u32, u32)> {
         let text = self.text(key);
         let mut numbers = text.split(|letter: char| !letter.is_ascii_digit()).filter_map(|digits| digits.parse().ok());
@@ -65,16 +65,16 @@ impl Facts {
         self.all("address").filter_map(|address| address.parse().ok())
     }
 
-    /// Whether both are of one running system. Clones of a disk share `/etc/machine-id`, so that is not used.
-    /// Containers share a kernel's boot id, but not their namespace of processes. Clones of a running machine share
-    /// both, but not their addresses.
+    /// Whether both sets of facts come from the same running system. `/etc/machine-id` is not used, because cloned
+    /// disks share it. Containers share the kernel's boot ID, but not their PID namespace. Clones of a running machine
+    /// share both, but not their addresses.
     pub(super) fn is_same_machine(&self, other: &Self) -> bool {
         let is_same = |key: &str| self.text(key) == other.text(key);
         let addresses = |facts: &Self| facts.addresses().collect::<BTreeSet<_>>();
         !self.text("boot").is_empty() && is_same("boot") && is_same("processes") && addresses(self) == addresses(other)
     }
 
-    /// What listens on a port of `tcp` or `udp`.
+    /// Returns the process that listens on a port. `protocol` is `tcp` or `udp`.
     pub(super) fn holder(&self, protocol: &str, port: u16) -> Option<String> {
         self.all(protocol).find(|busy| u16::from_str_radix(busy, 16) == Ok(port))?;
         let beginning = format!("{protocol} {port} ");
@@ -82,7 +82,7 @@ impl Facts {
         Some(cleaned(name.unwrap_or("another program"), SHOWN_MAX))
     }
 
-    /// The host's place in a cluster, or why that cannot be told.
+    /// Returns the host's cluster membership, or the reason why it cannot be determined.
     pub(super) fn membership(&self) -> Result<Option<Membership>, String> {
         let json = |key| serde_json::from_slice::<Value>(&self.bytes(key)?).ok();
         if let Some(said) = json("inspection") {
@@ -91,7 +91,7 @@ impl Facts {
             }
             return Option::deserialize(&said["data"]["member"]).map_err(|_| "its answer is unreadable".to_owned());
         }
-        // The program is of an earlier release, which can tell only while its node runs.
+        // The binary is from an earlier release, which can report its membership only while its node is running.
         match json("status").and_then(|said| Status::deserialize(&said["data"]).ok()) {
             Some(status) => Ok(Some(status.into())),
             None if self.has("data") => Err("/var/lib/postroad holds the data of a node that does not run".to_owned()),

@@ -1,8 +1,8 @@
-//! The advice that opens ports in the firewall that `look.sh` has found on a host.
+//! Builds the instructions for opening ports in the firewall that `look.sh` found on a host.
 
 use super::facts::Facts;
 
-/// Whether the host filters what arrives.
+/// Whether the host filters incoming traffic.
 pub(super) fn is_present(facts: &Facts) -> bool {
     facts.has("ufw")
         || facts.has("firewalld")
@@ -10,7 +10,8 @@ pub(super) fn is_present(facts: &Facts) -> bool {
         || !nftables_chains(facts).is_empty()
 }
 
-/// Which of the two tools has rules that may drop a packet. Those of ufw and firewalld are theirs to change.
+/// Returns which of `iptables` and `ip6tables` have rules that may drop packets. Rules that ufw or firewalld manage
+/// must be changed with those tools instead.
 fn iptables_tools(facts: &Facts) -> Vec<&'static str> {
     if facts.has("ufw") || facts.has("firewalld") {
         return Vec::new();
@@ -18,7 +19,8 @@ fn iptables_tools(facts: &Facts) -> Vec<&'static str> {
     ["iptables", "ip6tables"].into_iter().filter(|tool| facts.has(tool)).collect()
 }
 
-/// Each chain as its family, table and name. The operator pastes these words, so they must mean nothing to a shell.
+/// Returns each chain as its family, table and name. The operator pastes these into a shell, so they must not contain
+/// shell metacharacters.
 fn nftables_chains(facts: &Facts) -> Vec<&str> {
     let is_plain = |word: &str| {
         word.starts_with(|letter: char| letter.is_ascii_alphabetic())
@@ -27,8 +29,8 @@ fn nftables_chains(facts: &Facts) -> Vec<&str> {
     facts.all("nftables").filter(|chain| chain.split(' ').count() == 3 && chain.split(' ').all(is_plain)).collect()
 }
 
-/// What opens these ports, each with `tcp` or `udp`. There are no facts of a host that was not looked at. Commands end
-/// their line, so that they can be copied.
+/// Explains how to open these ports, each paired with `tcp` or `udp`. `facts` is `None` if the host was not inspected.
+/// Nothing follows a command on its line, so that it is easy to copy.
 pub(super) fn advice(node: &str, facts: Option<&Facts>, ports: &[(u16, &str)]) -> String {
     let names: Vec<String> = ports.iter().map(|(port, protocol)| format!("{port}/{protocol}")).collect();
     let listed = names.join(" and ");
@@ -46,7 +48,7 @@ pub(super) fn advice(node: &str, facts: Option<&Facts>, ports: &[(u16, &str)]) -
         let flags: Vec<String> = names.iter().map(|name| format!("--add-port={name}")).collect();
         commands.push(format!("firewall-cmd --permanent {} && firewall-cmd --reload", flags.join(" ")));
     }
-    // A rule is inserted, because one at the end would come after the rule that drops the rest.
+    // Insert the rule, because an appended rule would come after the rule that drops everything else.
     let mut files = Vec::new();
     for tool in iptables_tools(facts) {
         for (port, protocol) in ports {
@@ -54,7 +56,7 @@ pub(super) fn advice(node: &str, facts: Option<&Facts>, ports: &[(u16, &str)]) -
         }
         files.push(if tool == "iptables" { "/etc/iptables/rules.v4" } else { "/etc/iptables/rules.v6" });
     }
-    // A packet has to pass every chain, whatever another one has accepted.
+    // A packet must pass every chain, even if another chain has accepted it.
     for chain in nftables_chains(facts) {
         for (port, protocol) in ports {
             commands.push(format!("nft insert rule {chain} {protocol} dport {port} accept"));

@@ -1,4 +1,4 @@
-//! Why a host cannot become a node.
+//! Checks whether a host can become a node, and explains why not.
 
 use postroad_host::output::errors::Failure;
 
@@ -8,7 +8,7 @@ pub(super) fn unfit(host: &InspectedHost, why: &str, hint: &str) -> Failure {
     Failure::refused("HOST_UNFIT", format!("{} {why}", host.target)).hint(hint)
 }
 
-/// One machine has one node, by whichever names, addresses and users it is reached.
+/// Rejects targets that are the same machine under a different name, address or user. A machine has only one node.
 pub(super) fn check_distinct(inspected: &[InspectedHost]) -> Result<(), Failure> {
     let named: Vec<&InspectedHost> = inspected.iter().filter(|host| host.is_named).collect();
     for (index, host) in named.iter().enumerate() {
@@ -21,7 +21,7 @@ pub(super) fn check_distinct(inspected: &[InspectedHost]) -> Result<(), Failure>
     Ok(())
 }
 
-/// Whether setup can run a node there at all.
+/// Checks that setup can run a node on this system at all.
 pub(super) fn check_system(host: &InspectedHost) -> Result<(), Failure> {
     let facts = &host.facts;
     if facts.text("system") != "Linux" {
@@ -39,7 +39,7 @@ pub(super) fn check_system(host: &InspectedHost) -> Result<(), Failure> {
     Ok(())
 }
 
-/// The first of the programs that fits the host. A refusal is about the one for its processor.
+/// Returns the first binary that suits the host. If none does, the error refers to the binary for its architecture.
 pub(super) fn choose_program<'a>(host: &InspectedHost, programs: &'a Program) -> Result<&'a Program, Failure> {
     let fitting = programs.all().find(|program| check_program(host, program).is_ok());
     let program = fitting.unwrap_or_else(|| programs.for_machine(&host.facts.text("machine")));
@@ -47,7 +47,7 @@ pub(super) fn choose_program<'a>(host: &InspectedHost, programs: &'a Program) ->
     Ok(program)
 }
 
-/// Whether the host can execute the program.
+/// Checks that the host can execute the binary.
 pub(super) fn check_runs(host: &InspectedHost, program: &Program) -> Result<(), Failure> {
     let facts = &host.facts;
     let machine = facts.text("machine");
@@ -72,7 +72,7 @@ pub(super) fn check_runs(host: &InspectedHost, program: &Program) -> Result<(), 
     Ok(())
 }
 
-/// Whether the program can become the host's own.
+/// Checks that the binary can be installed on the host.
 pub(super) fn check_program(host: &InspectedHost, program: &Program) -> Result<(), Failure> {
     check_runs(host, program)?;
     let facts = &host.facts;
@@ -86,7 +86,7 @@ pub(super) fn check_program(host: &InspectedHost, program: &Program) -> Result<(
     Ok(())
 }
 
-/// A control node needs its port for both protocols.
+/// Checks that a control node's port is free for both TCP and UDP.
 pub(super) fn check_port(host: &InspectedHost, port: u16) -> Result<(), Failure> {
     let holder = |protocol: &str| Some((protocol.to_uppercase(), host.facts.holder(protocol, port)?));
     let Some((protocol, holder)) = holder("tcp").or_else(|| holder("udp")) else { return Ok(()) };

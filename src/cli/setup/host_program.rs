@@ -1,7 +1,8 @@
-//! A host's own program, from which systemd starts keepers and ssh starts commands.
+//! Manages the binary installed on a host, which systemd uses to start keepers and SSH uses to run commands.
 //!
-//! Root runs it, and a node's user can write the releases of updates. So it is never taken from those: it changes only
-//! to what the operator sends over ssh. The one that it replaces is kept for the way back.
+//! Root runs this binary, but the releases that updates download are writable by the node's user. The binary is
+//! therefore never copied from those releases. It is only replaced with one that the operator sends over SSH. The
+//! previous binary is kept for rollback.
 
 use postroad_api::{endpoint, status::update::RunStatus};
 use postroad_client::ssh::Target;
@@ -16,29 +17,29 @@ use super::{
 };
 use crate::cli::{Context, confirm, passphrase};
 
-/// The release of the host's own program.
+/// Returns the release of the host's installed binary.
 pub(super) fn host_release(host: &InspectedHost) -> String {
     host.facts.text("host-release")
 }
 
-/// The release of its node. It is empty unless systemd runs that, and during a reload.
+/// Returns the release of the host's node. It is empty if systemd is not running the node, or during a reload.
 pub(super) fn node_release(host: &InspectedHost) -> String {
     if host.facts.has("active") { host.facts.text("node-release") } else { String::new() }
 }
 
-/// `bytes` are those of all programs.
+/// Installs a binary or package on a host. `bytes` holds the contents of all binaries.
 pub(super) fn install(target: &Target, program: &Program, bytes: &[u8]) -> Result<(), Failure> {
     let verb = if program.is_debian_package { "package" } else { "program" };
     let sent = &bytes[program.sent.clone()];
     shell::run(target, "install the program", &[verb, &sent.len().to_string()], sent).map(drop)
 }
 
-/// Looks at the hosts of a context, and returns those that let it.
+/// Inspects the hosts of a context, and returns those that could be inspected.
 pub(super) fn look(targets: &[Target], programs: &Program) -> Vec<InspectedHost> {
     say(&format!("looking at {}", plural(targets.len() as u64, "host")));
     if passphrase::is_interactive() {
         for target in targets {
-            // The questions of several logins would be mixed up. A login that fails does so again below.
+            // Log in to one host at a time, so that the prompts are not interleaved. A failed login fails again below.
             let _ = shell::log_in(target);
         }
     }
@@ -52,23 +53,23 @@ pub(super) fn look(targets: &[Target], programs: &Program) -> Vec<InspectedHost>
     inspected
 }
 
-/// The hosts whose own program is to change.
+/// The hosts whose installed binary will be replaced.
 #[derive(Default)]
 pub(super) struct Replacements<'a> {
     hosts: Vec<(&'a InspectedHost, &'a Program)>,
-    /// The hosts for which the command has no program, and the remedy.
+    /// Notes about the hosts for which the command has no suitable binary, and how to fix that.
     pub(super) notes: Vec<String>,
 }
 
 impl<'a> Replacements<'a> {
-    /// Gives the host this release, unless it has that or a later one.
+    /// Plans to install this release on the host, unless the host already has it or a later release.
     pub(super) fn add(&mut self, host: &'a InspectedHost, release: &str, programs: &'a Program) {
         let own = host_release(host);
         let Some(desired) = ReleaseVersion::parse(release) else { return };
         if own == release || ReleaseVersion::parse(&own).is_none_or(|own| own > desired) {
             return;
         }
-        // A package's file is replaced only by a package, and any other file only by a plain program.
+        // Replace a packaged binary only with a package, and any other binary only with a plain binary.
         let path = host.facts.text("program");
         let fits = |program: &&Program| {
             program.is_release(release) && path == program.path() && fitness::check_program(host, program).is_ok()
@@ -85,7 +86,7 @@ impl<'a> Replacements<'a> {
         ));
     }
 
-    /// What is done, as a line of a plan. There is none if no host changes.
+    /// Describes the replacements as a line of the plan. Returns `None` if no host changes.
     pub(super) fn describe(&self) -> Option<String> {
         let (_, program) = self.hosts.first()?;
         let release = program.version.as_deref()?;
@@ -102,15 +103,15 @@ impl<'a> Replacements<'a> {
             install(target, program, bytes)
         };
         if self.hosts.iter().any(|(_, program)| program.is_debian_package) {
-            // A package reloads its node, and the cluster must keep its majority.
+            // Installing a package reloads the node, so go one host at a time to keep quorum.
             return self.hosts.iter().try_for_each(replace);
         }
         each(&self.hosts, replace).into_iter().collect()
     }
 }
 
-/// For `setup`: gives the cluster's hosts the release that an update has given their nodes. Returns whether any has
-/// changed.
+/// Used by `setup`: brings the hosts' binaries up to the release that an update installed on their nodes. Returns
+/// whether any host changed.
 pub(super) fn catch_up(
     desired: &DesiredCluster,
     bytes: &[u8],
@@ -136,7 +137,7 @@ pub(super) fn catch_up(
     Ok(true)
 }
 
-/// Refuses hosts whose programs are all of a release before 0.3.0, which have neither `connect` nor `service inspect`.
+/// Fails if all hosts have binaries older than 0.3.0, which support neither `connect` nor `service inspect`.
 pub(super) fn check_connects<'a>(hosts: impl IntoIterator<Item = &'a InspectedHost>) -> Result<(), Failure> {
     let running: Vec<&InspectedHost> = hosts.into_iter().filter(|host| host.facts.has("active")).collect();
     let Some(host) = running.first() else { return Ok(()) };
@@ -155,19 +156,19 @@ pub(super) fn check_connects<'a>(hosts: impl IntoIterator<Item = &'a InspectedHo
     Err(unfit(host, &format!("has the program of release {own}, which takes no commands over ssh"), &hint))
 }
 
-/// Whether the cluster would begin or continue a restore now.
+/// Whether the cluster would currently agree to start or resume a restore.
 fn can_go_back(run: &RunStatus) -> bool {
     let is_restore_unfinished = run.is_restore && run.state != RunState::Finished;
     !run.is_active() && (run.can_restore || is_restore_unfinished)
 }
 
-/// Before a restore: returns the context's hosts to the programs that they had before the latest update. A node that
-/// ran its host's program before the update can go back only afterwards.
+/// Runs before `update restore`, and reverts the context's hosts to the binaries that they had before the latest
+/// update. A node that ran its host's binary before the update cannot be rolled back until this is done.
 pub(in crate::cli) fn put_back(context: &Context) -> Result<(), Failure> {
     let Some(hosts) = context.route()?.hosts() else { return Ok(()) };
     let (status, _) = context.call(endpoint::UPDATE_PAGE.request())?;
     let Some(run) = status.run.filter(can_go_back) else { return Ok(()) };
-    // One at a time, since a node may be reloaded.
+    // One host at a time, because its node may be reloaded.
     for host in look(&hosts.targets(), &Program::default()) {
         let Ok(Some(member)) = host.facts.membership() else { continue };
         let is_in_run = run.nodes.iter().any(|node| node.name == member.name);
@@ -188,7 +189,8 @@ mod tests {
     #[test]
     fn a_host_gets_the_release_of_its_node_and_no_other() {
         let programs = Program { version: Some("0.4.0+b".to_owned()), ..Program::default() };
-        // The host's program, its release and its node's; whether it is replaced, and whether there is a note.
+        // Each case has the directory and release of the host's binary, and the node's release. The expected result is
+        // whether the binary is replaced, and whether there is a note.
         for (directory, own, runs, expected) in [
             ("/usr/local/bin", "0.2.0", "0.4.0+b", (true, false)),
             ("/usr/local/bin", "0.4.0+a", "0.4.0+b", (true, false)),

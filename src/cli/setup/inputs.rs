@@ -1,4 +1,4 @@
-//! What the operator asks for, and what is known of the hosts and the cluster before a plan is made.
+//! The inputs to a plan: what the operator requested, and what is known about the hosts and the cluster.
 
 use std::{net::Ipv6Addr, path::Path};
 
@@ -14,11 +14,11 @@ use crate::cli::service::inspect::Membership;
 pub(super) struct DesiredCluster {
     pub(super) cluster: Name,
     pub(super) program: Program,
-    /// Each host, as the operator calls it, with its value.
+    /// Each entry pairs a host, as the operator wrote it, with its value.
     pub(super) sites: Vec<(String, Name)>,
     pub(super) names: Vec<(String, Name)>,
     pub(super) addresses: Vec<(String, String)>,
-    /// The nodes whose places the named hosts take.
+    /// The nodes that the hosts on the command line replace.
     pub(super) replaces: Vec<Name>,
     pub(super) release_key: Option<String>,
     pub(super) installs_docker: bool,
@@ -29,14 +29,15 @@ pub(super) struct DesiredCluster {
 #[derive(Clone, Debug)]
 pub(super) struct InspectedHost {
     pub(super) target: Target,
-    /// What ssh dials.
+    /// The address that SSH connects to.
     pub(super) dialled: String,
-    /// Whether the command names it. Any other host is from the context, and only probes ports or gets a vote.
+    /// Whether the host was given on the command line. Other hosts come from the context, and only probe ports or get
+    /// promoted to voters.
     pub(super) is_named: bool,
     pub(super) facts: Facts,
 }
 
-/// The nodes that the cluster has already.
+/// The nodes that are already in the cluster.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Roster {
     pub(super) fingerprint: String,
@@ -63,7 +64,7 @@ impl Roster {
 }
 
 impl InspectedHost {
-    /// Its place in a cluster of this name.
+    /// Returns the host's membership, if it belongs to a cluster with this name.
     pub(super) fn member_of(&self, cluster: &Name) -> Option<Membership> {
         self.facts.membership().ok()?.filter(|member| member.cluster == *cluster)
     }
@@ -73,31 +74,31 @@ pub(super) fn highest(roles: &[Role]) -> Role {
     [Role::Control, Role::Relay].into_iter().find(|role| roles.contains(role)).unwrap_or(Role::Node)
 }
 
-/// `NAME=HOST,HOST`.
+/// Parses `NAME=HOST,HOST`.
 pub(super) fn site(text: &str) -> Result<Site, String> {
     let (name, hosts) = text.split_once('=').ok_or("write it as NAME=HOST,HOST")?;
     let name: Name = name.trim().parse().map_err(|error| format!("{error}"))?;
     Ok(Site(hosts.split(',').map(|host| (host.trim().to_owned(), name.clone())).collect()))
 }
 
-/// Each of its hosts with its name.
+/// The hosts of a site, each paired with the site's name.
 #[derive(Clone, Debug)]
 pub(super) struct Site(pub(super) Vec<(String, Name)>);
 
-/// `HOST=NAME`.
+/// Parses `HOST=NAME`.
 pub(super) fn name(text: &str) -> Result<(String, Name), String> {
     let (host, name) = text.split_once('=').ok_or("write it as HOST=NAME")?;
     Ok((host.to_owned(), name.parse().map_err(|error| format!("{error}"))?))
 }
 
-/// `HOST=ADDRESS[:PORT]`.
+/// Parses `HOST=ADDRESS[:PORT]`.
 pub(super) fn address(text: &str) -> Result<(String, String), String> {
     let (host, address) = text.split_once('=').ok_or("write it as HOST=ADDRESS or HOST=ADDRESS:PORT")?;
     crate::cli::host_port(&with_port(address, 1)).map_err(|error| error.to_string())?;
     Ok((host.to_owned(), address.to_owned()))
 }
 
-/// The address with this port, unless it has one.
+/// Appends the port to an address that does not have one.
 pub(super) fn with_port(address: &str, port: u16) -> String {
     match address.trim_matches(['[', ']']).parse::<Ipv6Addr>() {
         Ok(address) => format!("[{address}]:{port}"),
@@ -106,13 +107,13 @@ pub(super) fn with_port(address: &str, port: u16) -> String {
     }
 }
 
-/// The host and the port of an address that has both.
+/// Splits an address into its host and port.
 pub(super) fn split(address: &str) -> Option<(&str, u16)> {
     let (host, port) = address.rsplit_once(':')?;
     Some((host, port.parse().ok()?))
 }
 
-/// A public key, or the file that holds it.
+/// Accepts a public key, or the path of a file that contains one.
 pub(super) fn release_key(given: &str) -> Result<String, Failure> {
     let is_key = |text: &&str| TrustedKeys::parse(&[(*text).to_owned()]).is_ok();
     let file = input::expand_home(Path::new(given)).ok().and_then(|path| input::read_secret(&path).ok());

@@ -1,6 +1,6 @@
 # shellcheck shell=sh
-# Describes this host, and changes nothing. The arguments are the dynamic loaders that the programs need.
-# Each fact has a mark, since a login shell may print lines of its own.
+# Reports facts about this host without changing anything. The arguments are the dynamic loaders that the binaries need.
+# Each fact is prefixed with a marker, because a login shell may print its own output.
 PATH=$PATH:/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin
 export LC_ALL=C POSTROAD_CONTEXT=localhost
 unset POSTROAD_CONFIG
@@ -10,7 +10,7 @@ has() { command -v "$1" >/dev/null 2>&1; }
 hex() { od -An -v -tx1 | tr -d ' \n'; }
 
 fact uid "$(id -u)"
-# A step of an interrupted run may still be at work.
+# A step from an interrupted run may still be running.
 if [ -e /run/postroad-setup.lock ] && has flock; then flock -w 600 /run/postroad-setup.lock true; fi
 
 fact system "$(uname -s)"
@@ -41,7 +41,8 @@ done
 ss -lntup 2>/dev/null | sed -n 's/^\([a-z]*\) .*:\([0-9][0-9]*\) .*users:(("\([^"]*\)".*/@postroad holder \1 \2 \3/p'
 if has ufw && ufw status 2>/dev/null | grep -q '^Status: active'; then fact ufw; fi
 systemctl is-active --quiet firewalld 2>/dev/null && fact firewalld
-# A rule against certain senders, as fail2ban makes them, closes no port. A stopped ufw leaves its empty chains behind.
+# Ignore rules that block specific senders, such as fail2ban's, because they close no port. Also ignore the empty chains
+# that a stopped ufw leaves behind.
 for tool in iptables ip6tables; do
     $tool -w 5 -S INPUT 2>/dev/null | grep -vE -e ' -j (ACCEPT|LOG|f2b-|ufw)' -e '[^!] -s |--match-set' |
         grep -qE '^-P INPUT DROP| -[jg] ' && fact $tool
@@ -51,7 +52,7 @@ nft list chains 2>/dev/null | while read -r kind first second rest; do
     "table "*) family=$first table=$second ;;
     "chain "*) chain=$first ;;
     "type filter hook input "*)
-        # The chains of firewalld and iptables are changed with those tools.
+        # Skip the chains of firewalld and iptables, which must be changed with those tools.
         case "$family $table $chain" in
         "inet firewalld "* | "arp "* | "bridge "*) continue ;;
         ip*" INPUT")
@@ -65,7 +66,7 @@ nft list chains 2>/dev/null | while read -r kind first second rest; do
     esac
 done
 
-# The file of the socket outlives the engine.
+# The socket file remains after the engine has stopped.
 if [ -S /run/docker.sock ] &&
     { ! systemctl cat docker >/dev/null 2>&1 || systemctl is-active --quiet docker.socket docker.service; }; then
     fact docker-socket
@@ -94,7 +95,7 @@ has restic && fact restic "$(restic version 2>/dev/null)"
 systemctl is-active --quiet postroad 2>/dev/null && fact active
 systemctl list-units --state active --no-legend 'postroad-keeper@*' 2>/dev/null | grep -q . && fact keepers
 systemctl is-enabled --quiet postroad 2>/dev/null && fact enabled
-# During a reload the supervisor may name a release that it is only trying.
+# During a reload, the supervisor may report a release that it has not committed to yet.
 fact node-release "$(systemctl show --value --property StatusText postroad 2>/dev/null |
     sed -n '/under way/d; s/^Worker [0-9]* runs release \([^; ]*\).*/\1/p')"
 for kept in /usr/local/lib/postroad/before-*; do [ -f "$kept" ] && fact kept "${kept##*/before-}"; done

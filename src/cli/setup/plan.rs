@@ -1,6 +1,7 @@
-//! From what the hosts have and what the operator wants to the steps that are missing, or a refusal. It asks nobody.
+//! Computes the missing steps, or an error, from the hosts' facts and the operator's request. It performs no I/O.
 //!
-//! Nothing records how far an earlier run got. Each step follows from the facts, so the same command goes on anywhere.
+//! The progress of earlier runs is not recorded. Every step is derived from the facts, so rerunning the command resumes
+//! from any point.
 
 mod address;
 mod edits;
@@ -24,12 +25,12 @@ use super::{
 };
 use crate::cli::service::inspect::Membership;
 
-/// The fewest that survive the loss of one. Two are worse than one, since the loss of either stops the cluster.
+/// The fewest voters that tolerate one failure. Two are worse than one, because losing either of them loses quorum.
 const VOTERS: usize = 3;
 
 const CLUSTER_PORT: u16 = 9443;
 
-/// In the order in which they are taken.
+/// The steps, in execution order.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Step {
     Program,
@@ -38,13 +39,13 @@ pub(super) enum Step {
     Restic,
     Configure(Vec<Edit>),
     Found,
-    /// With `resumes`, the cluster has admitted the host already, but its answer did not reach the host.
+    /// If `resumes` is set, the cluster has already admitted the host, but the host did not receive the response.
     Join {
         resumes: bool,
     },
-    /// Joins as a node whose host was declared off.
+    /// Joins in place of a node whose host was declared off.
     TakePlace,
-    /// Begins the cluster from its backup. `recover` takes this step itself.
+    /// Restores the cluster from its backup. `recover` performs this step itself.
     Restore,
     Start,
     Restart,
@@ -57,7 +58,7 @@ pub(super) struct Host {
     pub(super) inspected: InspectedHost,
     pub(super) name: Name,
     pub(super) role: Role,
-    /// Where other nodes reach it. A plain node needs none, and that of a stopped member may be unknown.
+    /// The advertised address. A plain node needs none, and a stopped member's address may be unknown.
     pub(super) address: Option<String>,
     pub(super) site: Option<String>,
     /// Its `domain.host`.
@@ -67,17 +68,17 @@ pub(super) struct Host {
     pub(super) has_engine: bool,
     pub(super) has_compose: bool,
     pub(super) has_ingress: bool,
-    /// The ports that its node will open and does not have yet.
+    /// The ports that the node will open and is not listening on yet.
     pub(super) opens: Vec<u16>,
     pub(super) steps: Vec<Step>,
-    /// What the host will lack, and the remedy.
+    /// Notes about what the host will be missing, and how to fix it.
     pub(super) notes: Vec<String>,
 }
 
 #[derive(Clone, Debug)]
 pub(super) struct Plan {
     pub(super) hosts: Vec<Host>,
-    /// The cluster as it is now. There is none if the plan creates it.
+    /// The current cluster, or `None` if the plan creates it.
     pub(super) roster: Option<Roster>,
     pub(super) notes: Vec<String>,
 }
@@ -122,7 +123,7 @@ impl Plan {
     }
 }
 
-/// `roster` is what a control node has answered, if one runs.
+/// Builds the plan. `roster` comes from a control node, if one is running.
 pub(super) fn plan(
     desired: &DesiredCluster,
     inspected: &[InspectedHost],
@@ -158,7 +159,7 @@ pub(super) fn plan(
         let is_ours =
             |member: &Membership| plan.roster.as_ref().is_some_and(|roster| roster.fingerprint == member.fingerprint);
         let Some(member) = inspected.member_of(&desired.cluster).filter(is_ours) else { continue };
-        // The cluster says what a host is. One that was removed or is compromised may call itself a control node.
+        // Take the role from the cluster, because a removed or compromised host may claim to be a control node.
         let enrolled = plan.roster.as_ref().and_then(|roster| roster.node(&member.name));
         let Some(role) = enrolled.map(|node| node.role) else { continue };
         if member.is_running && plan.hosts.iter().all(|host| host.name != member.name) {
@@ -169,7 +170,7 @@ pub(super) fn plan(
     Ok(plan)
 }
 
-/// What the hosts tell of a cluster whose control nodes do not run.
+/// Builds a roster from the hosts' facts, for a cluster whose control nodes are not running.
 fn stopped_roster(desired: &DesiredCluster, inspected: &[InspectedHost]) -> Result<Option<Roster>, Failure> {
     let members: Vec<_> =
         inspected.iter().filter_map(|inspected| Some((inspected, inspected.member_of(&desired.cluster)?))).collect();
@@ -187,7 +188,7 @@ fn stopped_roster(desired: &DesiredCluster, inspected: &[InspectedHost]) -> Resu
         site: None,
         machine: None,
         is_alive: false,
-        // The founder votes from the start, and a promotion may be repeated.
+        // The founding node is a voter from the start. Promoting any other node again is harmless.
         is_promoted: member.id == NodeId(1),
     };
     let mut nodes: Vec<EnrolledNode> = Vec::new();
@@ -226,7 +227,7 @@ fn given<'a, T>(values: &'a [(String, T)], target: &Target, name: Option<&Name>)
     values.iter().rev().find(|(word, _)| is_called(target, name, word)).map(|(_, value)| value)
 }
 
-/// A misspelled host would silently get the default.
+/// Rejects flags that refer to an unknown host. Otherwise a misspelled host would silently get the default.
 fn check_mentions(desired: &DesiredCluster, plan: &Plan) -> Result<(), Failure> {
     let words = desired.sites.iter().chain(&desired.names).map(|(word, _)| word);
     for word in words.chain(desired.addresses.iter().map(|(word, _)| word)) {
@@ -240,7 +241,7 @@ fn check_mentions(desired: &DesiredCluster, plan: &Plan) -> Result<(), Failure> 
     Ok(())
 }
 
-/// The host's name, role and address, and how it enters the cluster.
+/// Determines the host's name, role and address, and how it joins the cluster.
 fn place(
     desired: &DesiredCluster,
     inspected: &InspectedHost,
@@ -319,7 +320,7 @@ fn place(
     Ok(host)
 }
 
-/// The host's program, engine, restic, configuration and service.
+/// Plans the host's binary, container engine, restic, configuration and service.
 fn equip(
     desired: &DesiredCluster,
     host: &mut Host,
@@ -333,7 +334,7 @@ fn equip(
     let mut steps = Vec::new();
     let former_name = if is_new { configuration.get("node.name") } else { None };
     let mut edits = Edits { configuration, former_name, list: Vec::new() };
-    // A member keeps its program: an update changes it in turn, and takes it back if it fails.
+    // An existing member keeps its binary. Updates replace it one node at a time, and roll back on failure.
     let has_program = desired.program.all().any(|program| facts.text("digest").starts_with(&program.digest));
     if is_new && !has_program {
         fitness::choose_program(&inspected, &desired.program)?.path().clone_into(&mut host.program);
@@ -368,7 +369,7 @@ fn equip(
         edits.fill("listen.outbound", "[::]:0");
     }
 
-    // A protected host gets neither workloads nor an ingress, because its owner has denied the cluster both.
+    // A protected host gets neither workloads nor an ingress, because its owner has forbidden both.
     if configuration.get("relay.protected").is_none_or(|value| value != "on") {
         host.has_workloads = edits.fill("workload.run", "on") == "on";
         ingress(host, &mut edits, is_running);
@@ -391,7 +392,7 @@ fn equip(
             edits.fill("workload.engine", "/run/docker.sock");
         }
     }
-    // Control nodes back up the cluster's state.
+    // Control nodes need restic too, because they back up the cluster state.
     if host.has_workloads || host.role == Role::Control {
         match restic::plan(facts, desired.installs_restic) {
             Restic::Present => {}
@@ -422,7 +423,7 @@ fn equip(
     Ok(())
 }
 
-/// Both ports or none: an authority needs port 80 to issue a certificate for 443.
+/// Enables both ingress ports or neither, because a CA needs port 80 to issue a certificate for port 443.
 fn ingress(host: &mut Host, edits: &mut Edits, is_running: bool) {
     let facts = &host.inspected.facts;
     let ports = [("http.listen", 80), ("http.listen_tls", 443)];

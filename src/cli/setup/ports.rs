@@ -1,4 +1,4 @@
-//! Tries the hosts' ports from each other, before a cluster depends on them.
+//! Probes the hosts' ports from the other hosts, before the cluster depends on them.
 
 use std::{
     io::{BufRead as _, BufReader, Read as _, Take, Write as _},
@@ -17,7 +17,7 @@ use super::{
 };
 use crate::cli::service::probe::{LISTENING, Probe, REACHED, Reached};
 
-/// The most that is read of a host. An answer has some dozen bytes for each port.
+/// The maximum output that is read from a host. A response has a few dozen bytes per port.
 const BYTES_MAX: u64 = 1 << 20;
 
 /// A port that other hosts have to reach.
@@ -25,7 +25,7 @@ struct Port<'a> {
     node: &'a str,
     host: Option<&'a Host>,
     probe: Probe,
-    /// Each host that tries it.
+    /// The hosts that probe this port.
     from: Vec<&'a Host>,
 }
 
@@ -35,13 +35,13 @@ struct Prober<'a> {
     output: Option<BufReader<Take<ChildStdout>>>,
 }
 
-/// Whether the plan has a new host, and another one to try it from or to be tried by it.
+/// Whether the plan has a new host, and another host that can probe it or be probed by it.
 pub(super) fn are_checked(plan: &Plan) -> bool {
     !ports(plan).is_empty()
 }
 
 fn probers(plan: &Plan) -> impl Iterator<Item = &Host> {
-    // A program of an earlier release cannot probe.
+    // Binaries from earlier releases cannot probe.
     plan.hosts.iter().filter(|host| host.steps.contains(&Step::Program) || host.inspected.facts.has("inspection"))
 }
 
@@ -78,19 +78,19 @@ fn ports(plan: &Plan) -> Vec<Port<'_>> {
 }
 
 impl Prober<'_> {
-    /// The rest of the next line that begins so.
+    /// Returns the rest of the next line that starts with this prefix.
     fn read(&mut self, beginning: &str) -> Option<String> {
         let mut lines = self.output.as_mut()?.split(b'\n').map_while(Result::ok);
         lines.find_map(|line| Some(str::from_utf8(&line).ok()?.strip_prefix(beginning)?.to_owned()))
     }
 
-    /// Closing its input ends it.
+    /// Stops the prober by closing its input.
     fn finish(self) -> Result<Vec<u8>, Failure> {
         Ok(shell::finish(self.host.target(), self.child, &[])?.stderr)
     }
 }
 
-/// Returns what works less well than it could, or refuses where nodes could not connect at all.
+/// Returns warnings about degraded connectivity, or fails if nodes could not connect at all.
 pub(super) fn check(plan: &Plan) -> Result<Vec<String>, Failure> {
     let ports = ports(plan);
     let mut running = Vec::new();
@@ -114,7 +114,7 @@ pub(super) fn check(plan: &Plan) -> Result<Vec<String>, Failure> {
     failure.map_or_else(|| judge(&ports, &answers.unwrap_or_default()), Err)
 }
 
-/// What each host has found for each port, by the port's index; or the index of the host that has failed.
+/// Returns each host's result for each port, with the port's index. On error, returns the index of the failed host.
 fn exchange<'a>(running: &mut [Prober<'a>], ports: &[Port]) -> Result<Vec<(usize, &'a str, Reached)>, usize> {
     for (index, prober) in running.iter_mut().enumerate() {
         prober.read(LISTENING).ok_or(index)?;

@@ -1,4 +1,4 @@
-//! The program that the hosts get, and what it needs of them.
+//! Reads the binary that is installed on the hosts, and determines its system requirements.
 
 use std::{
     env::consts::ARCH,
@@ -18,28 +18,28 @@ use postroad_host::{input, output::errors::Failure};
 
 use crate::version::{version, version_in};
 
-/// A release has a few dozen megabytes, and a build for a debugger some hundred.
+/// A release build has a few dozen megabytes, and a debug build a few hundred.
 pub(super) const BYTES_MAX: u64 = 2 << 30;
 
-/// What a plan knows of the program.
+/// What a plan knows about a binary.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Program {
-    /// How the plan calls it.
+    /// The name shown in the plan.
     pub(super) title: String,
     pub(super) is_debian_package: bool,
-    /// The SHA-256 of the program itself, also of one within a package.
+    /// The SHA-256 of the binary itself, even if it is inside a package.
     pub(super) digest: String,
-    /// As `uname -m` prints it, unless the architecture is a rare one.
+    /// The architecture as `uname -m` prints it, or `None` for an uncommon architecture.
     pub(super) machine: Option<&'static str>,
     pub(super) loader: Option<String>,
     pub(super) glibc: Option<(u32, u32)>,
-    /// The release that it announces.
+    /// The release that the binary reports.
     pub(super) version: Option<String>,
-    /// The tarball that it is from.
+    /// The tarball that the binary came from.
     pub(super) tarball: Option<PathBuf>,
-    /// Its part of the bytes that were read with it.
+    /// The range that it occupies in the bytes of all binaries.
     pub(super) sent: Range<usize>,
-    /// The same release for hosts that this program does not fit, in the order of preference.
+    /// Other builds of the same release, in order of preference, for hosts that this binary does not suit.
     pub(super) others: Vec<Self>,
 }
 
@@ -49,7 +49,7 @@ pub(super) fn unusable(what: impl std::fmt::Display, why: impl std::fmt::Display
 }
 
 impl Program {
-    /// Reads each `--package`. This program is added if they are of its release, and none is for its processor.
+    /// Reads each `--package`. Adds the running binary if the packages have its release and none has its architecture.
     pub(super) fn read_all(packages: &[PathBuf]) -> Result<(Self, Vec<u8>), Failure> {
         let mut all = Vec::new();
         for package in packages {
@@ -57,7 +57,7 @@ impl Program {
                 all.push(Self::read(Some(&file))?);
             }
         }
-        // The tarball's program fits any Linux, so one choice serves all hosts of a processor.
+        // Prefer the tarball. Its binary runs on any Linux, so it suits all hosts of an architecture.
         all.stable_sort_by_key(|(program, _)| program.is_debian_package);
         if all.iter().all(|(program, _)| program.machine != Some(ARCH) && program.is_release(version())) {
             all.push(Self::read(None)?);
@@ -75,7 +75,7 @@ impl Program {
         Ok((first, bytes))
     }
 
-    /// Reads `--package`, or else this program. The bytes are what is sent to a host.
+    /// Reads `--package`, or the running binary by default. Also returns the bytes to send to a host.
     pub(super) fn read(package: Option<&Path>) -> Result<(Self, Vec<u8>), Failure> {
         let path = package.unwrap_or(Path::new("/proc/self/exe"));
         let unusable = |why: String| unusable(path.display(), why);
@@ -102,12 +102,12 @@ impl Program {
         Ok((Self { title, is_debian_package, digest, version, tarball, sent, ..needs }, bytes))
     }
 
-    /// This one and its others.
+    /// Iterates over this binary and its alternatives.
     pub(super) fn all(&self) -> impl Iterator<Item = &Self> {
         iter::once(self).chain(&self.others)
     }
 
-    /// The first of them that is for this processor, or else this one.
+    /// Returns the first binary for this architecture, falling back to `self`.
     pub(super) fn for_machine(&self, machine: &str) -> &Self {
         self.all().find(|program| program.machine == Some(machine)).unwrap_or(self)
     }
@@ -121,7 +121,7 @@ impl Program {
     }
 }
 
-/// The file itself, or the packages and tarballs in a directory.
+/// Returns the file itself, or the packages and tarballs in a directory.
 fn files_of(package: &Path) -> Result<Vec<PathBuf>, Failure> {
     if !package.is_dir() {
         return Ok(vec![package.to_owned()]);
@@ -142,12 +142,12 @@ fn files_of(package: &Path) -> Result<Vec<PathBuf>, Failure> {
     Ok(files)
 }
 
-/// The program in a Debian package.
+/// Extracts the binary from a Debian package.
 pub(super) fn unpack_package(package: &[u8]) -> Result<Vec<u8>, String> {
     unpack(data_of_package(package).unwrap_or_default())
 }
 
-/// The member of a Debian package that holds its files: see deb(5).
+/// Returns the member of a Debian package that contains its files. See deb(5).
 fn data_of_package(package: &[u8]) -> Option<&[u8]> {
     let mut rest = package.get(8..)?;
     loop {
@@ -160,7 +160,7 @@ fn data_of_package(package: &[u8]) -> Option<&[u8]> {
     }
 }
 
-/// The program in an archive. The system's `tar` knows every compression that packages have.
+/// Extracts the binary from an archive, using the system's `tar`, which supports all compression formats of packages.
 fn unpack(archive: &[u8]) -> Result<Vec<u8>, String> {
     let compression = match archive {
         [0x1f, 0x8b, ..] => Some("--gzip"),
@@ -183,7 +183,7 @@ fn unpack(archive: &[u8]) -> Result<Vec<u8>, String> {
     Ok(output.stdout)
 }
 
-/// Reads the headers of a little-endian program of 64 bits: see elf(5).
+/// Parses the headers of a 64-bit little-endian executable. See elf(5).
 fn needs(elf: &[u8]) -> Option<Program> {
     const PT_INTERP: usize = 3;
     const SHT_GNU_VERNEED: usize = 0x6fff_fffe;

@@ -1,4 +1,4 @@
-//! What setup asks on a terminal. Each question has a flag for scripts.
+//! The interactive prompts of setup. Each prompt has an equivalent flag for scripts.
 
 use std::io::{self, Write as _};
 
@@ -27,7 +27,7 @@ fn is_yes(text: &str) -> Result<bool, Failure> {
     }
 }
 
-/// Asks until an answer gives a plan.
+/// Repeats the prompt until the answer results in a valid plan.
 fn settle(
     question: &str,
     desired: &mut DesiredCluster,
@@ -49,7 +49,7 @@ fn settle(
     }
 }
 
-/// Asks for what no flag has said and no host has already.
+/// Prompts for the settings that neither a flag nor a host's existing state provides.
 pub(super) fn ask(
     desired: &mut DesiredCluster,
     inspected: &[InspectedHost],

@@ -1,4 +1,4 @@
-//! What setup keeps on the operator's machine: the context, and the authority.
+//! Manages the files that setup stores on the operator's machine: the context and the authority (the root CA).
 
 use std::{
     fs::{self, DirBuilder},
@@ -21,17 +21,18 @@ use crate::cli::{
 
 pub(super) struct LocalFiles {
     pub(super) authority: PathBuf,
-    /// Where the authority of a cluster that is gone is moved to. Its nodes must not be trusted by the new one.
+    /// Where to move the authority of a cluster that no longer exists. The new cluster must not trust that cluster's
+    /// nodes.
     aside: Option<PathBuf>,
     founds: bool,
     needs_authority: bool,
     before: Option<Saved>,
-    /// There is none for a cluster that is run without a context.
+    /// `None` for a cluster that is operated without a context.
     pub(super) after: Option<Saved>,
 }
 
 impl LocalFiles {
-    /// `name` is that of the context to write, and `before` what it holds now.
+    /// `name` is the context to write, and `before` is its current contents.
     pub(super) fn plan(
         cluster: &Name,
         name: Option<Name>,
@@ -76,7 +77,7 @@ impl LocalFiles {
             let entry = saved::Host { target: host.target().clone(), node: host.name.clone() };
             match hosts.iter_mut().find(|known| known.node == entry.node || known.target == entry.target) {
                 Some(known) => *known = entry,
-                // Control nodes answer every request, so they are tried before the others.
+                // List control nodes first, because they can handle every request.
                 None if host.role == Role::Control => {
                     let is_control =
                         |name: &Name| plan.hosts.iter().any(|host| host.name == *name && host.role == Role::Control);
@@ -101,7 +102,7 @@ impl LocalFiles {
         self.founds || self.before.is_none()
     }
 
-    /// The lines of the plan.
+    /// Returns the lines to show in the plan.
     pub(super) fn describe(&self) -> Vec<String> {
         let mut lines = Vec::new();
         let authority = self.authority.display();

@@ -1,8 +1,8 @@
-//! `postroad recover`: goes on after the loss of hosts, from the operator's machine.
+//! `postroad recover`: recovers from lost hosts, from the operator's machine.
 //!
-//! The order brings a site back as early as it can. The cluster first gets a leader and the operator's word that the
-//! hosts are off. Standbys are promoted next, then the new hosts join, and last their data comes from the backups. As
-//! in `setup`, each step follows from what is missing, so an interruption needs no special case.
+//! The steps are ordered to bring a site back as early as possible. First, the cluster regains a leader and the lost
+//! hosts are declared off. Then standbys are promoted, the new hosts join, and finally their data is restored from
+//! backups. As in `setup`, each step is derived from what is missing, so an interruption needs no special handling.
 
 mod backup;
 mod clash;
@@ -50,58 +50,61 @@ use super::{
 };
 use crate::cli::{Context, confirm_by, contexts::saved::Saved, workload::urls::records::DnsRecord};
 
-/// Go on after the loss of hosts: replace them, do without them, or restore everything
+/// Recover from lost hosts: replace them, run without them, or restore everything
 #[derive(Debug, Args)]
 #[command(after_help = "Example: postroad recover harbour --off fra-1=root@new-server\n\n\
-                        Name each lost host with --off. With a target, that empty server takes its place. Without \
-                        one, the cluster goes on with the hosts that are left. If every control node is lost, add \
-                        --backups and --key-file.\n\n\
-                        The command looks, shows what it will do and lose, and asks. It refuses if a named host \
-                        answers, and ends when the workloads run. After an interruption, run it again.")]
+                        Power off each lost host, and name it with --off. If you add a target, that empty server \
+                        replaces the host. Otherwise, the cluster continues with the surviving hosts. If all \
+                        control nodes are lost, also pass --backups and --key-file.\n\n\
+                        The command inspects the hosts over SSH, shows the plan and any data loss, and asks for \
+                        confirmation. It aborts if a host that you declared off responds, and exits when the \
+                        workloads are running again. If it is interrupted, run it again.\n\n\
+                        If no host is lost and you only need a workload's earlier data, use postroad workload \
+                        restore. To manually restore only the cluster state from a file, use postroad restore.")]
 pub struct Command {
     /// The cluster's name
     #[arg(value_name = "CLUSTER")]
     cluster: Name,
-    /// A node whose host is off for good, with the server that takes its place if there is one; repeat for each
+    /// A node whose host is permanently off, optionally with the server that replaces it. Repeat for each lost node
     #[arg(long, value_name = "NODE[=TARGET]", required = true, value_parser = plan::parse_lost_node)]
     off: Vec<LostNode>,
     #[command(flatten)]
     source: BackupSource,
-    /// New hosts that share power or an uplink; repeat for each site [default: the sites of the lost hosts]
+    /// New hosts that share power or an uplink. Repeat for each site [default: the sites of the lost hosts]
     #[arg(long = "site", value_name = "NAME=HOST,HOST", value_parser = inputs::site)]
     sites: Vec<Site>,
-    /// Where other nodes reach a new control node [default: the address that ssh dials, port 9443]
+    /// The address at which other nodes reach a new control node [default: the address that SSH connects to, port 9443]
     #[arg(long = "advertise", value_name = "HOST=ADDRESS", value_parser = inputs::address)]
     addresses: Vec<(String, String)>,
-    /// Install this Debian package, tarball or program, or choose from a directory; repeat for each processor
-    /// [default: this program]
+    /// Install this Debian package, tarball or binary, or choose one from a directory. Repeat for each CPU architecture
+    /// [default: this binary]
     #[arg(long, value_name = "FILE")]
     package: Vec<PathBuf>,
     /// Do not install or start Docker and Compose
     #[arg(long)]
     no_docker: bool,
-    /// The file of the cluster's authority, on this machine [default: beside the context]
+    /// The local authority file (the cluster's root CA) [default: in the same directory as the context]
     #[arg(long, value_name = "FILE")]
     authority: Option<PathBuf>,
-    /// Read the authority's passphrase from this file instead of asking for it
+    /// Read the authority's passphrase from this file instead of prompting for it
     #[arg(long, value_name = "FILE")]
     passphrase_file: Option<PathBuf>,
-    /// Ask no questions, and follow the plan
+    /// Apply the plan without asking any questions
     #[arg(long)]
     yes: bool,
 }
 
-/// What a recovery leaves to the operator.
+/// What the operator still has to do after a recovery.
 struct ManualSteps {
     dns: DnsReport,
     settings: Vec<&'static str>,
 }
 
 impl Command {
-    /// Recovers the cluster, or what an earlier run has left.
+    /// Recovers the cluster, or resumes an earlier recovery.
     ///
     /// # Errors
-    /// When a named host answers, a new one does not fit, the plan is not confirmed, or a step fails.
+    /// Fails if a host declared off responds, a new host is unsuitable, the plan is not confirmed, or a step fails.
     pub fn run(&self, context: &Context) -> Result<Output, Failure> {
         let cluster = &self.cluster;
         plan::check_distinct(&self.off)?;
@@ -204,7 +207,7 @@ impl Command {
         desired: &DesiredCluster,
         saved: Option<&Saved>,
     ) -> Result<Vec<InspectedHost>, Failure> {
-        // A reinstalled server has its old target, and is judged by what it holds.
+        // A reinstalled server has the same SSH target as before, so it is judged by its contents instead.
         let known = saved.iter().flat_map(|saved| &saved.hosts).filter(|host| !hosts.targets.contains(&host.target));
         let (lost, others): (Vec<_>, Vec<_>) =
             known.partition(|host| self.off.iter().any(|lost_node| lost_node.node == host.node));
@@ -288,7 +291,7 @@ impl Command {
     }
 }
 
-/// The hosts whose control nodes run. Survivors come first, because a new node may not have the log yet.
+/// Returns the hosts with a running control node. Survivors come first, because a new node may not have the log yet.
 fn running_controls(cluster: &Name, inspected: &[InspectedHost]) -> Vec<Target> {
     let mut controls = Vec::new();
     for is_named in [false, true] {
@@ -302,7 +305,7 @@ fn running_controls(cluster: &Name, inspected: &[InspectedHost]) -> Vec<Target> 
     controls
 }
 
-/// What the control nodes know. There is nothing if none of them runs, or none has ever had a vote.
+/// Queries the control nodes. Returns `None` if none is running, or none has ever been a voter.
 fn query(controls: &[Target]) -> Result<Option<ClusterView>, Failure> {
     if controls.is_empty() {
         return Ok(None);
@@ -328,14 +331,14 @@ fn declare_off(client: &Client, recovery: &RecoveryPlan) -> Result<(), Failure> 
     say(&format!("declaring off: {}", list(&recovery.declared)));
     let began = Instant::now();
     patiently(|| {
-        // `control recover` has removed each control node on which nothing depended.
+        // `control recover` has already removed the control nodes that nothing depended on.
         let roster = steps::roster(client)?;
         let members = recovery.declared.iter().filter(|name| roster.node(name).is_some());
         let request = NodesOff { nodes: members.map(Name::to_string).collect() };
         if request.nodes.is_empty() {
             return Ok(Ok(()));
         }
-        // The leader goes on hearing a host that has just died until its last report is stale.
+        // The leader considers a host that has just died alive until its last report becomes stale.
         let is_final = |failure: &Failure| {
             failure.code == code::RECOVERY_REFUSED.as_str() && began.elapsed() > REPORT_STALE + REPORT_INTERVAL
         };
@@ -347,8 +350,8 @@ fn declare_off(client: &Client, recovery: &RecoveryPlan) -> Result<(), Failure> 
     .map_err(|failure| if failure.hint.is_some() { failure } else { failure.hint(AGAIN) })?
 }
 
-/// Leads surviving nodes to a restored control node, and accepts the report of a restore that no survivor could add to.
-/// Returns what is left to the operator.
+/// Points surviving nodes to a restored control node, and accepts the restore report if no survivor could add to it.
+/// Returns what the operator still has to do.
 fn finish_restore(client: &Client, plan: &Plan) -> Option<String> {
     // A cluster that was never restored has no report.
     let (report, _) = client.call(endpoint::RESTORE_REPORT.request()).ok()?;

@@ -1,19 +1,19 @@
-//! Whether a host can make backups, and whether a package of its distribution would let it.
+//! Determines whether a host has a usable restic, and whether its distribution has a suitable package.
 
 use super::facts::Facts;
 
-/// Nodes need 0.12.1, and no distribution has 0.12.0.
+/// Nodes need 0.12.1. Comparing two components is enough, because no distribution ships 0.12.0.
 const OLDEST: (u32, u32) = (0, 12);
 
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Restic {
     Present,
     Install,
-    /// What the host will lack, and the remedy.
+    /// A note about what the host will be missing, and how to fix it.
     Lacking(String),
 }
 
-/// Whether the distribution has a package `restic` that is new enough.
+/// Whether the distribution has a recent enough `restic` package.
 fn is_packaged(facts: &Facts) -> bool {
     let release = facts.version("release").map(|(major, _)| major);
     matches!(

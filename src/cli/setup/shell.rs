@@ -13,22 +13,22 @@ use postroad_host::output::errors::Failure;
 
 use super::{facts::Facts, inputs::InspectedHost, program::Program};
 
-/// How many hosts are worked on at a time. A jump host's sshd drops logins beyond ten at once.
+/// How many hosts are handled concurrently. A jump host's sshd drops connections beyond ten concurrent logins.
 const AT_ONCE: usize = 8;
 
-/// Runs its arguments with the bytes of descriptor 2 before its own input. The shell closes its copy of the output, so
-/// that the reader notices the end of the command.
+/// Runs its arguments as a command whose input is the data from descriptor 2, followed by the script's own input. The
+/// shell closes its copy of stdout, so that the reader sees EOF when the command exits.
 const FEED: &str = "exec 3<&0 4<&2 2>/dev/null; { cat <&4; exec cat <&3; } | \"$@\" & exec >&-; wait $!";
 
 pub(super) const AGAIN: &str = "Run the same command again: it goes on from here";
 
-/// Writes a line for the operator while the command runs.
+/// Prints a progress line for the operator.
 pub(super) fn say(text: &str) {
-    // Nobody may be listening, and the work goes on.
+    // Ignore write errors, so that the work continues if stderr is closed.
     let _ = writeln!(io::stderr(), "{}", plain_text(text));
 }
 
-/// Does the same for each item, several at a time.
+/// Runs `work` on each item, several items at a time.
 pub(super) fn each<I: Sync, T: Send>(items: &[I], work: impl Fn(&I) -> T + Sync) -> Vec<T> {
     let finish =
         |thread: thread::ScopedJoinHandle<T>| thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic));
@@ -43,7 +43,7 @@ pub(super) fn each<I: Sync, T: Send>(items: &[I], work: impl Fn(&I) -> T + Sync)
     results
 }
 
-/// Opens the shared connection, for which ssh may ask about a host's key or a password.
+/// Opens the shared SSH connection. SSH may prompt for a password or to confirm the host key.
 pub(super) fn log_in(target: &Target) -> Result<(), Failure> {
     finish(target, spawn(target, target.command(&["true"])?)?, &[]).map(drop)
 }
@@ -72,7 +72,7 @@ pub(super) fn look(target: &Target, program: &Program, is_named: bool) -> Result
     Ok(InspectedHost { target: target.clone(), dialled: target.host_name()?, is_named, facts })
 }
 
-/// What the operator should know of the hosts on which sudo has wanted a password.
+/// Returns notes about the hosts on which sudo required a password.
 pub(super) fn password_notes(inspected: &[InspectedHost]) -> Vec<String> {
     let mut hosts_by_advice: BTreeMap<String, Vec<&str>> = BTreeMap::new();
     for host in inspected {
@@ -94,7 +94,7 @@ fn step_words<'a>(step: &[&'a str]) -> Vec<&'a str> {
     words
 }
 
-/// The command for a step of `steps.sh`, for a caller that starts it and connects its input and output. Its errors are
+/// Builds the command for a step of `steps.sh`. The caller spawns it and connects its input and output. Its stderr is
 /// discarded.
 pub(super) fn quiet_command(target: &Target, step: &[&str]) -> Result<Command, Failure> {
     let words = step_words(step);
@@ -104,7 +104,8 @@ pub(super) fn quiet_command(target: &Target, step: &[&str]) -> Result<Command, F
         command.stderr(Stdio::null());
         return Ok(command);
     }
-    // The caller knows of no password, so that waits in a pipe, on the one descriptor that the caller leaves alone.
+    // The caller does not know about the password, so pass it through a pipe on stderr, the only descriptor that the
+    // caller does not set.
     let (reader, mut writer) = io::pipe().map_err(|error| target.not_started(&error))?;
     writer.write_all(&launch.first_input).map_err(|error| target.not_started(&error))?;
     let login = target.command(&launch.words)?;
@@ -124,13 +125,13 @@ fn spawn_as_root(target: &Target, words: &[&str]) -> Result<Child, Failure> {
     }
     let mut child = spawn(target, target.command(&launch.words)?)?;
     if let Some(stdin) = &mut child.stdin {
-        // If ssh has ended already, its errors say why.
+        // If SSH has already exited, its stderr gives the reason.
         let _ = stdin.write_all(&launch.first_input);
     }
     Ok(child)
 }
 
-/// Runs a step of `steps.sh`. `what` follows "could not".
+/// Runs a step of `steps.sh`. `what` completes the error message "could not …".
 pub(super) fn run(target: &Target, what: &str, step: &[&str], input: &[u8]) -> Result<Facts, Failure> {
     let output = finish(target, begin(target, step)?, input).map_err(|failure| failure.hint(AGAIN))?;
     if !output.status.success() {
@@ -140,7 +141,7 @@ pub(super) fn run(target: &Target, what: &str, step: &[&str], input: &[u8]) -> R
 }
 
 pub(super) fn failed(target: &Target, what: &str, stderr: &[u8]) -> Failure {
-    /// A package manager's reason and a node's last words fit.
+    /// Enough for a package manager's error or a node's final log lines.
     const LINES: usize = 12;
     let text = String::from_utf8_lossy(stderr);
     let lines: Vec<_> = text.lines().filter(|line| !line.trim().is_empty()).map(plain_line).collect();
@@ -158,7 +159,7 @@ fn spawn(target: &Target, mut command: Command) -> Result<Child, Failure> {
 pub(super) fn finish(target: &Target, mut child: Child, input: &[u8]) -> Result<Output, Failure> {
     let stdin = child.stdin.take();
     let output = thread::scope(|scope| {
-        // A command that stops reading says why.
+        // Ignore write errors. A command that stops reading reports the reason itself.
         scope.spawn(|| stdin.map(|mut stdin| stdin.write_all(input)));
         child.wait_with_output().map_err(|error| target.not_started(&error))
     })?;

@@ -1,4 +1,4 @@
-//! A plan and its outcome, for people and for scripts.
+//! Formats a plan and its outcome, for people and for scripts.
 
 use postroad_admin::console::prose::wrap;
 use postroad_cluster::{id::Role, printable::some};
@@ -13,7 +13,7 @@ use super::{
     ports,
 };
 
-/// The width to which the keys of a configuration are filled.
+/// The column at which lists of configuration keys wrap.
 const COLUMNS: usize = 100;
 
 fn role(host: &Host) -> &'static str {
@@ -23,7 +23,7 @@ fn role(host: &Host) -> &'static str {
     }
 }
 
-/// The hosts as they will be.
+/// Returns a table of the hosts as they will be after setup.
 pub(super) fn table(plan: &Plan, style: Style) -> String {
     let mut table = Table::new(["node", "target", "role", "address", "site", "runs", "ingress"]);
     for host in plan.named() {
@@ -78,7 +78,7 @@ fn describe(desired: &DesiredCluster, host: &Host, step: &Step) -> String {
     }
 }
 
-/// `here` is what happens on the operator's machine.
+/// Formats the plan. `here` lists the actions on the operator's machine.
 pub(super) fn plan(desired: &DesiredCluster, plan: &Plan, here: &[String], style: Style) -> String {
     let mut parts = vec![style.heading(format!("The plan for {}", desired.cluster)), table(plan, style)];
     let mut list = |title: String, items: &[String]| {
@@ -89,7 +89,7 @@ pub(super) fn plan(desired: &DesiredCluster, plan: &Plan, here: &[String], style
             parts.push([style.heading(title)].into_iter().chain(lines).collect::<Vec<_>>().join("\n"));
         }
     };
-    // What all hosts have in common is said once.
+    // Show the edits that all hosts have in common only once.
     let is_common = |edit: &Edit| plan.named().all(|host| host.edits().contains(edit));
     let items = |host: &Host| {
         let parts = |step: &Step| match step {
@@ -136,7 +136,7 @@ pub(super) fn plan(desired: &DesiredCluster, plan: &Plan, here: &[String], style
     parts.join("\n\n") + "\n"
 }
 
-/// What stays to be done when the plan is through.
+/// Lists what remains to be done after the plan has been applied.
 pub(super) fn notes(plan: &Plan) -> Vec<String> {
     let mut notes = Vec::new();
     for host in &plan.hosts {

@@ -1,4 +1,4 @@
-//! Takes the steps of a plan, and waits until the nodes are ready.
+//! Executes the steps of a plan, and waits until the nodes are ready.
 
 use std::{
     thread,
@@ -27,15 +27,15 @@ use super::{
 };
 use crate::cli::{control, init::remote};
 
-/// How long a node may take to become ready. It takes a few seconds, and a busy host many times that.
+/// How long a node may take to become ready. It usually takes a few seconds, but much longer on a busy host.
 const PATIENCE: Duration = Duration::from_mins(2);
 
 const POLL: Duration = Duration::from_millis(250);
 
-/// A token is used within a second, and one that an interruption leaves behind should not stay valid for long.
+/// A token is used within a second. The lifetime is short in case an interruption leaves a token behind.
 const TOKEN_LIFETIME: Duration = Duration::from_mins(10);
 
-/// The cluster as a control node knows it.
+/// Fetches the cluster's roster from a control node.
 pub(super) fn roster(client: &Client) -> Result<Roster, Failure> {
     let (status, _) = client.call(endpoint::STATUS_SHOW.request())?;
     let (list, _) = client.call(endpoint::NODE_LIST.request())?;
@@ -58,16 +58,16 @@ pub(super) fn roster(client: &Client) -> Result<Roster, Failure> {
 pub(super) struct PlanExecutor<'a> {
     pub(super) plan: &'a Plan,
     pub(super) program: &'a Program,
-    /// Those of all programs and packages.
+    /// The contents of all binaries and packages.
     pub(super) bytes: &'a [u8],
-    /// It is there if the plan founds the cluster or gives a vote.
+    /// Set if the plan creates the cluster or promotes a control node.
     pub(super) authority: Option<&'a Authority>,
-    /// A client of the control nodes that exist before any host joins.
+    /// A client for the control nodes that exist before any host joins.
     pub(super) client: &'a Client,
 }
 
 impl PlanExecutor<'_> {
-    /// Everything up to a cluster that exists. Returns warnings.
+    /// Runs all steps up to the point where the cluster exists. Returns warnings.
     pub(super) fn prepare(&self) -> Result<Vec<String>, Failure> {
         self.on_all(|_, step| *step == Step::Program)?;
         let mut warnings = Vec::new();
@@ -80,7 +80,7 @@ impl PlanExecutor<'_> {
         Ok(warnings)
     }
 
-    /// A cluster works without restic, so a failure is only a warning.
+    /// A failure is only a warning, because a cluster works without restic.
     fn install_restic(&self, host: &Host) -> Option<String> {
         if !host.steps.contains(&Step::Restic) {
             return None;
@@ -94,7 +94,7 @@ impl PlanExecutor<'_> {
         let is_join = |step: &Step| matches!(step, Step::Join { .. } | Step::TakePlace);
         let joins = |host: &Host| host.steps.iter().any(is_join);
         self.on_all(|host, step| *step == Step::Start && !joins(host))?;
-        // One at a time, so that a running cluster keeps its majority.
+        // One node at a time, so that a running cluster keeps quorum.
         self.in_turn(|step| matches!(step, Step::Restart | Step::Reload))?;
         // In the plan's order, so that the same hosts become control nodes after an interruption.
         self.in_turn(is_join)?;
@@ -176,7 +176,8 @@ impl PlanExecutor<'_> {
     fn join(&self, host: &Host, step: &Step) -> Result<(), Failure> {
         let roster = patiently(|| roster(self.client))?;
         if *step != (Step::Join { resumes: true }) {
-            // The record of a host that was declared off has a new number, so no earlier promise binds the new host.
+            // The record of a host that was declared off has a new node ID, so the new host is not bound by earlier
+            // promises.
             let has_record = *step == Step::TakePlace && roster.node(&host.name).is_some();
             let token = patiently(|| self.create_token(host, has_record))?;
             shell::run(host.target(), "store the token", &["token", &token.len().to_string()], token.as_bytes())?;
@@ -234,7 +235,7 @@ impl PlanExecutor<'_> {
     }
 }
 
-/// The file is read again, since a package or its operator may have written it after the plan was made.
+/// Reads the file again, because a package or the operator may have written it since the plan was made.
 pub(super) fn read_configuration(target: &Target, what: &str) -> Result<Configuration, Failure> {
     let present = shell::run(target, what, &["read"], &[])?;
     let present = present.bytes("configuration").ok_or_else(|| "the present file did not arrive".to_owned());
@@ -249,9 +250,9 @@ fn configure(host: &Host, edits: &[Edit]) -> Result<(), Failure> {
     shell::run(target, what, &["configure", &host.program, &text.len().to_string()], text.as_bytes()).map(drop)
 }
 
-/// A cluster that is coming up refuses in many ways for a moment, so every failure is tried again.
+/// Retries on every failure, because a cluster that is starting up returns many kinds of transient error.
 pub(super) fn patiently<T>(mut attempt: impl FnMut() -> Result<T, Failure>) -> Result<T, Failure> {
-    /// After this the operator is told what the command waits for.
+    /// After this long, tell the operator what the command is waiting for.
     const QUIET: Duration = Duration::from_secs(15);
     let began = Instant::now();
     let mut has_told = false;

@@ -1,35 +1,35 @@
 # shellcheck shell=sh
-# Runs the step $1 of `postroad setup` as root. Each may be repeated.
+# Runs step $1 of `postroad setup` as root. Every step is safe to repeat.
 set -eu
 PATH=$PATH:/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin
 export DEBIAN_FRONTEND=noninteractive NEEDRESTART_SUSPEND=1 POSTROAD_CONTEXT=localhost
 unset POSTROAD_CONFIG
 umask 022
 cd /
-# A step that has begun is finished, even if nobody listens any more. The next run waits for the lock.
+# A step that has started runs to completion, even if the connection is lost. The next run waits for the lock.
 trap '' HUP INT PIPE
 exec 9>>/run/postroad-setup.lock
 if command -v flock >/dev/null; then flock -w 600 9; fi
 
 configuration=/etc/postroad/postroad.toml
-# It exists from a change of the configuration until the node runs with it.
+# This file exists from the time the configuration changes until the node runs with the new configuration.
 pending=/etc/postroad/setup.pending
 token=/etc/postroad/setup.token
-# With a release after it, this is the host's program from before that release.
+# With a release appended, this is the path of the binary that the host had before that release.
 kept=/usr/local/lib/postroad/before-
 new=
 trap 'rm -f "$new"' EXIT
 
 fail() { echo "$*" >&2; exit 1; }
 
-# A lost connection looks like the end of the input, so the size tells them apart.
+# A lost connection looks like end of input, so check the size to detect truncation.
 receive() {
     cat >"$new"
     [ "$(wc -c <"$new")" -eq "$1" ] || fail "$new arrived incomplete"
     sync "$new" 2>/dev/null || sync
 }
 
-# A package manager must not write to a connection that may be gone.
+# Captures the output, because a package manager must not write to a connection that may be closed.
 quietly() { said=$("$@" 2>&1 </dev/null 9>&-) || fail "$(echo "$said" | tail -n 8)"; }
 
 apt_install() {
@@ -38,7 +38,7 @@ apt_install() {
 
 install_packages() {
     if command -v apt-get >/dev/null; then
-        # A new server updates its lists by itself for some minutes, and this command does not wait for their lock.
+        # A new server spends a few minutes updating its package lists, and apt-get update does not wait for their lock.
         tries=60
         while apt-get update 2>&1 </dev/null 9>&- | grep -q '/var/lib/apt/lists/lock' && [ $tries -gt 0 ]; do
             tries=$((tries - 1))
@@ -84,7 +84,7 @@ configure)
     mkdir -p /etc/postroad
     file=$(readlink -f $configuration)
     new=$file.new
-    # The file keeps its owner and its mode. A new one is closed, since it may get passwords.
+    # Preserve the file's owner and mode. Make a new file private, because passwords may be added to it.
     if [ -e "$file" ]; then cp -p "$file" "$new"; else (umask 077; : >"$new"); fi
     receive "$2"
     quietly "$1" --config "$new" config check
@@ -99,7 +99,8 @@ token)
     mv -f $new $token
     ;;
 join)
-    # The token stays until the node has its certificate: only the same token gets the same answer again.
+    # Keep the token until the node has its certificate, because only a retry with the same token gets the same
+    # response.
     program=$1
     shift
     quietly "$program" join --token-file $token "$@"
@@ -122,7 +123,7 @@ reload)
     rm -f $pending
     ;;
 trust)
-    # The node reads this configuration once, and keeps it until its next reload. The file is put back at once.
+    # The node reads this configuration once and uses it until its next reload. The original is restored immediately.
     mkdir -p /etc/postroad
     file=$(readlink -f $configuration)
     new=$file.new
@@ -141,7 +142,7 @@ keep)
     [ "$("$1" --version)" != "postroad $2" ] || exit 0
     mkdir -p ${kept%/*}
     new=${kept%/*}/new
-    # A node knows its host's program by the size and the modification time, so each copy keeps that time.
+    # A node identifies its host's binary by size and modification time, so every copy preserves that time.
     cp -p "$1" "$new"
     sync "$new" 2>/dev/null || sync
     rm -f "$kept"*
@@ -152,7 +153,7 @@ put-back)
     cp -p "$kept$2" "$new"
     sync "$new" 2>/dev/null || sync
     mv -f "$new" "$1"
-    # A node that has changed to its host's program since must return to the update's, which has the way back.
+    # If the node has since switched to its host's binary, it must return to the update's binary, which can roll back.
     main=$(systemctl show --value --property MainPID postroad)
     if [ "$main" != 0 ] && ! readlink "/proc/$main/exe" | grep -q /releases/; then quietly "$1" node reload; fi
     rm "$kept$2"
@@ -161,16 +162,18 @@ alone)
     program=$1
     shift
     quietly systemctl stop postroad
-    # The node starts again in any case. After a refusal it is as it was.
+    # Always start the node again. If the recovery is rejected, the node is unchanged.
     trap 'systemctl start postroad >/dev/null 2>&1 9>&- || true' EXIT
     quietly "$program" control recover --yes "$@"
     quietly systemctl start postroad
     ;;
 backup)
-    # The arguments are a command of restic. The input has its variables, which must not show in a list of processes.
+    # The arguments are a restic command. Its variables arrive on stdin, because they must not appear in the process
+    # list.
     while IFS= read -r variable; do export "${variable?}"; done
     new=$(mktemp)
-    # This only reads, so a corrected command need not wait for it. Newer restics try a wrong address for 15 minutes.
+    # Release the lock: this step only reads, so a corrected command need not wait for it. Newer versions of restic
+    # retry a wrong address for 15 minutes.
     exec 9>&-
     said=$(timeout 60 restic --no-cache --no-lock "$@" 2>&1 >"$new") ||
         fail "${said:-the location has not answered within a minute}"

@@ -1,7 +1,9 @@
-//! `postroad uninstall`: ends a cluster from the operator's machine, and leaves its projects to plain Compose.
+//! `postroad uninstall`: dismantles a cluster from the operator's machine, and hands its projects over to plain
+//! Compose.
 //!
-//! The order keeps a project from running twice. The cluster stops all workloads, then every node is stopped and loses
-//! its keys, and only then does Compose start anything. Marks on the hosts tell a later run where to go on.
+//! The order of the steps prevents a project from running twice. The cluster stops all workloads, then every node is
+//! stopped and its keys are deleted, and only then does Compose start anything. Marker files on the hosts tell a later
+//! run where to resume.
 
 mod plan;
 
@@ -38,13 +40,13 @@ const ENDS: &str =
 const STAYS: &str = "No volume, no copy of data and no backup is deleted. Docker, /etc/postroad, and the data \
                      directory with its mounts/ stay on each host.";
 
-/// Remove Postroad from all hosts of a cluster, and leave its projects to Compose
+/// Remove Postroad from all hosts of a cluster, and hand its projects to Compose
 #[derive(Debug, Args)]
 #[command(after_help = "Example: postroad uninstall harbour\n\n\
-                        The command looks at each host over ssh, shows what goes on and what is lost, and asks. Each \
-                        Compose project then runs on one host, without its URL and links. Other workloads stop, \
-                        unless they were adopted. No volume or mount is deleted.\n\n\
-                        Every host must answer. After an interruption, run the same command again.")]
+                        The command inspects each host over SSH, shows what keeps running and what is lost, and \
+                        asks for confirmation. Each Compose project then runs on one host, without its URL and \
+                        links. Other workloads stop, unless they were adopted. No volume or mount is deleted.\n\n\
+                        Every host must be reachable. If the command is interrupted, run it again.")]
 pub struct Command {
     /// The name of the cluster's context
     #[arg(value_name = "CLUSTER")]
@@ -55,16 +57,16 @@ pub struct Command {
 }
 
 impl Command {
-    /// Ends the cluster, or what is left of it.
+    /// Uninstalls the cluster, or what is left of it.
     ///
     /// # Errors
-    /// When a host does not answer, the plan is not confirmed, or a step fails.
+    /// Fails if a host does not respond, the plan is not confirmed, or a step fails.
     pub fn run(&self, _context: &Context) -> Result<Output, Failure> {
         let name = &self.cluster;
         let saved = saved::named(name.as_str())?;
         say(&format!("looking at {}", plural(saved.hosts.len() as u64, "host")));
         if passphrase::is_interactive() {
-            // The questions of several logins would be mixed up.
+            // Log in to one host at a time, so that the prompts are not interleaved.
             for host in &saved.hosts {
                 shell::log_in(&host.target).map_err(|failure| with_way_out(failure, name, &host.node))?;
             }
@@ -105,7 +107,7 @@ impl Command {
     }
 }
 
-/// Runs a step of this command's script. `what` follows "could not".
+/// Runs a step of `uninstall/steps.sh`. `what` completes the error message "could not …".
 fn run_step(target: &Target, what: &str, step: &[&str]) -> Result<Facts, Failure> {
     let mut words = vec!["run", "sh", "-c", include_str!("uninstall/steps.sh"), "sh"];
     words.extend_from_slice(step);
@@ -123,7 +125,7 @@ fn on_all(hosts: &[Host], doing: &str, what: &str, step: &str) -> Result<Vec<Fac
 fn look(known: &saved::Host) -> Result<Host, Failure> {
     let facts = shell::look(&known.target, &Program::default(), true)?.facts;
     let progress = run_step(&known.target, "look at the host", &["look"])?;
-    // The inspection also fails for a node that has left. One that is only broken still has its service.
+    // The inspection also fails for a node that has left. Unlike such a node, a broken node still has its service.
     let member = facts.membership().ok().flatten();
     Ok(Host {
         node: member.as_ref().map_or(&known.node, |member| &member.name).clone(),
@@ -180,9 +182,9 @@ fn show(cluster: &Name, hosts: &[Host], plan: &Plan<'_>) {
     say(&format!("{}\n", lines.join("\n")));
 }
 
-/// Has each project written while it still runs, so that a failure here interrupts nothing.
+/// Writes each project's files while the project is still running, so that a failure here causes no downtime.
 fn write_projects(client: &Client, hosts: &[Host], plan: &Plan<'_>) -> Result<(), Failure> {
-    // A project may have moved since an earlier run, and two hosts must never have its mark.
+    // A project may have moved since an earlier run, and its marker must never exist on two hosts.
     for host in hosts {
         for name in &host.marks {
             if !plan.projects.iter().any(|project| project.name == name && project.host.target == host.target) {
@@ -202,7 +204,7 @@ fn write_projects(client: &Client, hosts: &[Host], plan: &Plan<'_>) -> Result<()
 }
 
 fn give_back(client: &Client, plan: &Plan<'_>) -> Result<(), Failure> {
-    // The cluster gives no original back while another workload has a link to it.
+    // The cluster does not hand back an original while another workload has a link to it.
     for workload in plan.given_back.iter().chain(&plan.stopped) {
         if plan.given_back.iter().any(|target| workload.spec.links.contains_key(&target.name)) {
             let mut spec = workload.spec.clone();
@@ -250,7 +252,7 @@ fn overdue(workload: &Workload, why: &str) -> Failure {
     Failure::timed_out(format!("{name} {why}")).hint(format!("See why: postroad workload show {name}. {AGAIN}"))
 }
 
-/// Returns the directory of the project's files.
+/// Starts a project under Compose, and returns the directory that contains its files.
 fn start(project: &Project<'_>) -> Result<String, Failure> {
     let name = project.name;
     say(&format!("{name}: starting under Compose"));

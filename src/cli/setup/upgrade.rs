@@ -1,7 +1,8 @@
-//! `postroad upgrade`: gives the cluster this machine's release, over ssh and with no key of the operator's.
+//! `postroad upgrade`: installs this machine's release on the cluster over SSH, without the operator's signing key.
 //!
-//! Nodes install only signed releases. So the command signs with a key of its own, has root make each node trust that
-//! until its next reload, and starts an ordinary update. Once that is over, the hosts' own programs follow.
+//! Nodes install only signed releases. The command therefore signs the release with a temporary key, uses root access
+//! to make each node trust that key until its next reload, and starts an ordinary update. When the update has finished,
+//! it replaces the binaries installed on the hosts.
 
 mod members;
 mod quorum;
@@ -50,40 +51,42 @@ use crate::{
     version::version,
 };
 
-/// Upgrade the cluster to this machine's release, over ssh
+/// Upgrade the cluster to this machine's release over SSH, without a signing key
 #[derive(Debug, Args)]
 #[command(after_help = "Example: postroad upgrade\n\n\
-                        The command looks at the hosts of the context, shows a plan, and asks. It then updates one \
-                        node after another while connections stay open, and last replaces each host's own program. \
-                        It needs no signing key. After an interruption, run it again.\n\n\
-                        To go back: postroad update restore. To turn on the new features: postroad update confirm")]
+                        The command inspects the context's hosts, shows a plan, and asks for confirmation. It then \
+                        updates the nodes one after another without dropping connections, and finally replaces the \
+                        binary installed on each host. If it is interrupted, run it again.\n\n\
+                        To roll back, run: postroad update restore\n\n\
+                        To enable the new features, run: postroad update confirm\n\n\
+                        If you have no SSH access to the hosts, install a signed release with postroad update start.")]
 pub struct Command {
-    /// Install this Debian package, tarball or program, or choose from a directory; repeat for each processor
-    /// [default: this program]
+    /// Install this Debian package, tarball or binary, or choose one from a directory. Repeat for each CPU architecture
+    /// [default: this binary]
     #[arg(long, value_name = "FILE")]
     package: Vec<PathBuf>,
-    /// Leave this node and its host as they are; may be repeated
+    /// Leave this node and its host unchanged. Can be repeated
     #[arg(long, value_name = "NODE")]
     skip: Vec<Name>,
-    /// Ask no questions, and follow the plan
+    /// Apply the plan without asking any questions
     #[arg(long)]
     yes: bool,
 }
 
-/// What the cluster's update has yet to do.
+/// What remains to be done for the cluster's update.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Update {
     Start,
-    /// An earlier command has started it.
+    /// An earlier run started the update.
     Resume,
     Nothing,
 }
 
 impl Command {
-    /// Upgrades the nodes and their hosts, or those that an earlier run has left.
+    /// Upgrades the nodes and their hosts, or those that an earlier run did not upgrade.
     ///
     /// # Errors
-    /// When a node has no host that answers and fits, the plan is not confirmed, or the update fails.
+    /// Fails if a node has no reachable and suitable host, the plan is not confirmed, or the update fails.
     pub fn run(&self, context: &Context) -> Result<Output, Failure> {
         let Some(hosts) = context.route()?.hosts() else {
             return Err(Failure::usage("an upgrade reaches the hosts over ssh, and this command has no context")
@@ -94,7 +97,7 @@ impl Command {
         let inspected = host_program::look(&hosts.targets(), &programs);
         host_program::check_connects(&inspected)?;
         let (status, _) = context.call(endpoint::UPDATE_PAGE.request())?;
-        // An update that is under way may just be replacing the leader.
+        // Retry, because an update in progress may be replacing the leader right now.
         let roster = patiently(|| steps::roster(&hosts.client))?;
         quorum::check(&hosts.client, &roster, &inspected, &self.skip, release)?;
         let members = Members::find(&roster, &inspected, &self.skip, &programs, release)?;
@@ -142,7 +145,7 @@ fn choose_update(latest: Option<&RunStatus>, members: &Members<'_>, release: &st
     let needed = if members.outdated().next().is_some() { Update::Start } else { Update::Nothing };
     let Some(run) = latest else { return Ok(needed) };
     let is_ours = run.version == release && !run.is_restore;
-    // A stopped update with nodes to replace is started anew, since those may no longer trust its key.
+    // If a stopped update still has nodes to replace, start a new update, because they may no longer trust the old key.
     if is_ours && (run.is_active() || run.is_open() && needed == Update::Nothing) {
         return Ok(Update::Resume);
     }
@@ -153,7 +156,7 @@ fn choose_update(latest: Option<&RunStatus>, members: &Members<'_>, release: &st
     Ok(needed)
 }
 
-/// The hosts' own programs, without those of the nodes that the update has `left` out.
+/// Plans the replacement of the hosts' binaries, except for the nodes that the update has `left` out.
 fn replacements<'a>(members: &Members<'a>, left: &[&str], programs: &'a Program, release: &str) -> Replacements<'a> {
     let mut replacements = Replacements::default();
     for member in members.all.iter().filter(|member| !left.contains(&member.name)) {
@@ -209,7 +212,7 @@ fn describe(
     lines.join("\n") + "\n"
 }
 
-/// Has the nodes trust a new key, starts the update, and follows it to its end.
+/// Makes the nodes trust a new key, starts the update, and follows it until it finishes.
 fn start(context: &Context, members: &Members<'_>, programs: &Program, bytes: &[u8]) -> Result<Output, Failure> {
     say("packing the release");
     let mut archives = Vec::new();
@@ -225,7 +228,7 @@ fn start(context: &Context, members: &Members<'_>, programs: &Program, bytes: &[
         trust(member, &release.public_key)?;
         patiently(|| release.check_accepted(context, member.name)).map_err(|failure| failure.hint(AGAIN))?;
         if member.role != Role::Node {
-            // The holders of leases get time to reach this voter again, before the next one is reloaded.
+            // Give lease holders time to reconnect to this voter before the next voter is reloaded.
             thread::sleep(REPORT_INTERVAL);
         }
     }
@@ -235,7 +238,7 @@ fn start(context: &Context, members: &Members<'_>, programs: &Program, bytes: &[
     release.install(&through)
 }
 
-/// Reloads the node with one more key. Its file stays as it was, so its next reload forgets the key.
+/// Reloads the node with an additional key. Its configuration file is left unchanged, so the next reload drops the key.
 fn trust(member: &Member<'_>, key: &str) -> Result<(), Failure> {
     let target = &member.host.target;
     let what = "have the node trust a key";
@@ -247,13 +250,14 @@ fn trust(member: &Member<'_>, key: &str) -> Result<(), Failure> {
     shell::run(target, what, &step, text.as_bytes()).map(drop)
 }
 
-/// The archive by which an update installs the program. `bytes` are those of all programs.
+/// Returns the update archive for a binary. `bytes` holds the contents of all binaries.
 fn archive_of(program: &Program, bytes: &[u8]) -> Result<Vec<u8>, Failure> {
     let title = &program.title;
     if let Some(tarball) = &program.tarball {
         return input::read_bytes(tarball, program::BYTES_MAX).map_err(|error| unusable(title, error));
     }
-    // Only a tarball states its format level. That of any other file is known if its minor version is this program's.
+    // Only a tarball declares its format level. For other files, the level is known only if their minor version matches
+    // this binary's.
     let release = program.version.clone().unwrap_or_default();
     let minor = |text: &str| ReleaseVersion::parse(text).map(|parsed| (parsed.major, parsed.minor));
     if minor(&release) != minor(version()) {

@@ -1,4 +1,4 @@
-//! Shows a run's progress until it ends, also while the node that the command talks to is replaced.
+//! Shows an update's progress until it finishes, even while the node that the command is connected to is replaced.
 
 use std::{
     collections::BTreeMap,
@@ -25,17 +25,17 @@ use serde_json::json;
 
 use crate::cli::{Context, read, token};
 
-/// How long the node may fail to answer. It outlasts a handover and the rollback of a program that hangs.
+/// How long the node may be unresponsive. This is longer than a handover plus the rollback of a binary that hangs.
 const SILENCE_MAX: Duration = Duration::from_mins(2);
 
 const FOLLOW_AGAIN: &str = "To follow it: postroad update status --follow";
 
 #[derive(Debug, Default, Args)]
 pub(super) struct Follow {
-    /// Do not wait for the end
+    /// Do not wait for the update to finish
     #[arg(long)]
     no_wait: bool,
-    /// How long to show progress, such as 90s or 5min; the update continues afterwards [default: until it ends]
+    /// How long to show progress, such as 90s or 5min. The update continues afterward [default: until it finishes]
     #[arg(long, value_name = "TIME", value_parser = token::lifetime, conflicts_with = "no_wait")]
     wait: Option<Duration>,
 }
@@ -45,7 +45,7 @@ fn run_of(output: &Output) -> Result<RunStatus, Failure> {
     status.run.ok_or_else(|| Failure::unreachable("this node has not heard of the update yet").hint(FOLLOW_AGAIN))
 }
 
-/// An answer with the state of its run and the next steps.
+/// Sets a response's text to the state of its update and the next steps.
 pub(super) fn summarized(output: Output) -> Result<Output, Failure> {
     let run = run_of(&output)?;
     let lines = [Some(format!("The {}", run.summary())), run.advice()];
@@ -53,7 +53,7 @@ pub(super) fn summarized(output: Output) -> Result<Output, Failure> {
 }
 
 impl Follow {
-    /// Follows the run of an answer.
+    /// Follows the update that the response `first` describes.
     pub(super) fn run(&self, context: &Context, first: Output) -> Result<Output, Failure> {
         if self.no_wait {
             let mut output = summarized(first)?;
@@ -71,7 +71,7 @@ impl Follow {
         outcome(last?)
     }
 
-    /// The last answer.
+    /// Polls the update, and returns the last response.
     async fn watch(&self, client: &Client, mut output: Output, shown: &mut Shown) -> Result<Output, Failure> {
         let mut run = run_of(&output)?;
         let began = Instant::now();
@@ -105,7 +105,7 @@ impl Follow {
     }
 }
 
-/// The command's result for the last answer about its run.
+/// Converts the last response about the update into the command's result.
 fn outcome(output: Output) -> Result<Output, Failure> {
     let run = run_of(&output)?;
     let failure = match run.state {
@@ -123,7 +123,7 @@ fn outcome(output: Output) -> Result<Output, Failure> {
     Err(failure.hint(hint).details(json!({ "run": run })))
 }
 
-/// What has been printed of each node.
+/// Tracks what has been printed for each node.
 struct Shown {
     progress: ProgressOutput,
     last: BTreeMap<NodeId, (Phase, String)>,

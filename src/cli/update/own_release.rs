@@ -1,4 +1,4 @@
-//! A release that a command signs itself, with a key that exists only in its memory.
+//! A release that a command signs itself, with a temporary key that exists only in memory.
 
 use std::{
     fs::File,
@@ -27,10 +27,10 @@ use super::{
 use crate::cli::Context;
 
 pub(in crate::cli) struct OwnRelease {
-    /// For `update.keys`.
+    /// The value for `update.keys`.
     pub(in crate::cli) public_key: String,
     archives: Vec<LocalArchive>,
-    /// The paths of the archives lead to these files in memory, so an interruption leaves nothing behind.
+    /// The archive paths refer to these in-memory files, so an interruption leaves nothing behind.
     _files: Vec<File>,
 }
 
@@ -45,7 +45,7 @@ fn in_memory(content: &[u8]) -> io::Result<File> {
 }
 
 impl OwnRelease {
-    /// Signs archives, each of which has a name for messages. The secret key is dropped at the end.
+    /// Signs the archives, each paired with a name to use in messages. The secret key is dropped afterward.
     pub(in crate::cli) fn sign(contents: &[(&str, Vec<u8>)]) -> Result<Self, Failure> {
         let key = NewKey::generate(None).map_err(unsigned)?;
         let signer = Signer::parse(&key.secret_file).map_err(unsigned)?;
@@ -70,7 +70,7 @@ impl OwnRelease {
         UpdateStart { archives, ..UpdateStart::default() }
     }
 
-    /// Whether the leader has heard that this node would install the release, or runs it.
+    /// Checks that, according to the leader, this node would install the release or already runs it.
     pub(in crate::cli) fn check_accepted(&self, context: &Context, node: &str) -> Result<(), Failure> {
         let (plan, _) = context.call(endpoint::UPDATE_PLAN.with(&self.request()))?;
         let skipped =
@@ -80,13 +80,13 @@ impl OwnRelease {
         Err(Failure::failed("UPDATE_FAILED", format!("{node} would not install the release: {reason}")))
     }
 
-    /// Starts the update, and follows it to its end. The context must lead to control nodes that trust the key.
+    /// Starts the update, and follows it until it finishes. The context must use control nodes that trust the key.
     pub(in crate::cli) fn install(&self, context: &Context) -> Result<Output, Failure> {
         start::begin(context, &self.archives, &self.request(), &Follow::default())
     }
 }
 
-/// Continues the latest update if it has stopped, and follows it to its end.
+/// Resumes the latest update if it has stopped, and follows it until it finishes.
 pub(in crate::cli) fn resume(context: &Context) -> Result<Output, Failure> {
     let continued = context.send(endpoint::UPDATE_RETRY.with(&UpdateRetry::default()))?;
     Follow::default().run(context, continued)

@@ -1,4 +1,4 @@
-//! The verbs of `update` that make and check releases. They need no node.
+//! The `update` subcommands that sign and verify releases. They do not need a running node.
 
 use std::{
     fs::{self, OpenOptions},
@@ -30,20 +30,20 @@ pub(super) enum Verb {
     /// Create a key pair for signing releases, in minisign's format
     #[command(after_help = "Example: postroad update keygen release.key")]
     Keygen {
-        /// The file for the secret key; the public key is written beside it, with the ending .pub
+        /// The file for the secret key. The public key is written next to it, with the extension .pub
         #[arg(value_name = "FILE")]
         file: PathBuf,
         /// Read the key's passphrase from this file instead of the terminal
         #[arg(long, value_name = "FILE")]
         passphrase_file: Option<PathBuf>,
-        /// Leave the secret key unencrypted, for a build server that keeps it safe itself
+        /// Leave the secret key unencrypted, for a build server that protects the key itself
         #[arg(long, conflicts_with = "passphrase_file")]
         no_passphrase: bool,
     },
-    /// Sign the archive of a release; the signature is written to ARCHIVE.minisig
+    /// Sign a release archive, and write the signature to ARCHIVE.minisig
     #[command(after_help = "Example: postroad update sign postroad-0.3.0-x86_64-linux.tar.gz --key release.key")]
     Sign {
-        /// The archive, as .ci/package builds it
+        /// The archive, as built by .ci/package
         #[arg(value_name = "ARCHIVE")]
         archive: PathBuf,
         /// The secret key, from postroad update keygen or minisign -G
@@ -53,14 +53,14 @@ pub(super) enum Verb {
         #[arg(long, value_name = "FILE")]
         passphrase_file: Option<PathBuf>,
     },
-    /// Check that an archive is whole, and that a key in this host's update.keys has signed it
+    /// Check that an archive is intact and signed by a key in this host's update.keys
     #[command(after_help = "Example: postroad update verify postroad-0.3.0-x86_64-linux.tar.gz")]
     Verify {
-        /// The archive, with its signature beside it in ARCHIVE.minisig
+        /// The archive. Its signature must be next to it, in ARCHIVE.minisig
         #[arg(value_name = "ARCHIVE")]
         archive: PathBuf,
     },
-    /// Print the description of this program, which its archive must contain
+    /// Print this binary's release description, which its archive must contain
     #[command(after_help = "Example: postroad update describe > share/postroad/release.json")]
     Describe,
 }
@@ -107,7 +107,7 @@ fn keygen(secret: &Path, passphrase_file: Option<&Path>, is_plain: bool) -> Resu
     if public == secret {
         return Err(Failure::usage("the secret key's file may not end in .pub, which is the public key's ending"));
     }
-    // Before anybody types a passphrase for nothing.
+    // Check this before prompting, so that the user does not type a passphrase for nothing.
     if let Some(taken) = [secret, &public].into_iter().find(|path| path.exists()) {
         return Err(exists(taken));
     }

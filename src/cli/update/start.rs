@@ -1,4 +1,4 @@
-//! `postroad update plan|start`: what a release would do to the fleet, and doing it.
+//! `postroad update plan|start`: previews or starts the installation of a release on the cluster.
 
 use std::{path::PathBuf, time::Duration};
 
@@ -20,10 +20,10 @@ use crate::cli::{Context, token};
 
 #[derive(Debug, Args)]
 pub(super) struct Release {
-    /// The release's archive, one for each architecture; its signature must be beside it, in ARCHIVE.minisig
+    /// The release archive, one for each architecture. Its signature must be next to it, in ARCHIVE.minisig
     #[arg(value_name = "ARCHIVE", required = true)]
     archives: Vec<PathBuf>,
-    /// How many nodes that are neither relays nor control nodes are replaced at once [default: a tenth of the nodes]
+    /// How many plain nodes (neither relays nor control nodes) to update concurrently [default: a tenth of the nodes]
     #[arg(long, value_name = "NODES")]
     batch: Option<u32>,
 }
@@ -32,7 +32,7 @@ pub(super) struct Release {
 pub(super) struct Start {
     #[command(flatten)]
     release: Release,
-    /// How long the first node must run the release before another follows, such as 0s or 5min [default: 30s]
+    /// How long the first node must run the release before the next is updated, such as 0s or 5min [default: 30s]
     #[arg(long, value_name = "TIME", value_parser = observation)]
     observe: Option<Duration>,
     /// Reset the connections that a node cannot hand over, instead of failing
@@ -79,13 +79,13 @@ pub(super) fn begin(
 ) -> Result<Output, Failure> {
     let (_, plan) = accepted_plan(context, request)?;
     if !plan.nodes.iter().any(|node| node.action.replaces()) {
-        // The last update stays, and with it the way back.
+        // Keep the previous update, so that it can still be rolled back.
         let output = context.send(endpoint::UPDATE_PAGE.request())?;
         return Ok(Output { human: describe(&plan).join("\n"), ..output });
     }
     let progress = ProgressOutput::new(context.style, context.global.json);
     let warnings = upload::send(context, files, &progress)?;
-    // Only now is the signature verified.
+    // Print the plan only now that the signature has been verified.
     for line in describe(&plan) {
         progress.line(line);
     }
@@ -93,7 +93,7 @@ pub(super) fn begin(
     Ok(follow.run(context, started)?.warn(warnings))
 }
 
-/// The plan, unless it says that the update cannot start.
+/// Fetches the plan, and fails if the update cannot start.
 fn accepted_plan(context: &Context, request: &UpdateStart) -> Result<(Output, Plan), Failure> {
     let (plan, output) = context.call(endpoint::UPDATE_PLAN.with(request))?;
     match plan.refusal {
@@ -102,7 +102,7 @@ fn accepted_plan(context: &Context, request: &UpdateStart) -> Result<(Output, Pl
     }
 }
 
-/// The plan in sentences. Nodes with the same remark share a line.
+/// Describes the plan in sentences. Nodes with the same remark share a line.
 fn describe(plan: &Plan) -> Vec<String> {
     let replaced = plan.nodes.iter().filter(|node| node.action.replaces()).count();
     let mut lines = vec![match replaced {

@@ -1,4 +1,4 @@
-//! Reads the archives that an operator names, and uploads them to the control nodes.
+//! Reads the archives given on the command line, and uploads them to the control nodes.
 
 use std::{
     fs::File,
@@ -30,26 +30,26 @@ use postroad_services::release::{
 
 use crate::cli::context::{self, Context};
 
-/// How long the command waits for control nodes that get no further with an archive, perhaps for a full disk.
+/// How long to wait for control nodes whose download of an archive has stalled, for example because of a full disk.
 const SPREAD_STALL_MAX: Duration = Duration::from_secs(30);
 
 const SPREAD_POLL: Duration = Duration::from_millis(100);
 
-/// An archive on this host. Its signature is well-formed, and not verified yet.
+/// A local archive. Its signature is well-formed, but has not been verified yet.
 #[derive(Clone, Debug)]
 pub(super) struct LocalArchive {
     pub(super) path: PathBuf,
-    /// How messages call it.
+    /// The name to use in messages.
     pub(super) name: PathBuf,
     pub(super) archive: Archive,
 }
 
-/// Where minisign puts the signature of a file.
+/// Returns the path where minisign stores a file's signature.
 pub(super) fn signature_path(archive: &Path) -> PathBuf {
     archive.with_added_extension("minisig")
 }
 
-/// A refusal that names the file which it is about.
+/// Prefixes an error message with the path of the file that caused it.
 pub(super) fn about(path: &Path, failure: impl Into<Failure>) -> Failure {
     let failure = failure.into();
     Failure { message: format!("{}: {}", path.display(), failure.message), ..failure }
@@ -108,7 +108,7 @@ pub(super) fn read(paths: &[PathBuf]) -> Result<Vec<LocalArchive>, Failure> {
     Ok(all)
 }
 
-/// Uploads the archives to the control node on this host, which verifies them by its own keys, and waits until the
+/// Uploads the archives to the control node on this host, which verifies them against its own keys, and waits until the
 /// other control nodes have them. Returns warnings.
 pub(super) fn send(
     context: &Context,
@@ -119,7 +119,7 @@ pub(super) fn send(
         for local in archives {
             upload(context, local, progress).map_err(|failure| about(&local.name, failure))?;
         }
-        // Only now, so that a refused archive reaches no other node.
+        // Distribute only after all uploads succeeded, so that a rejected archive reaches no other node.
         archives.iter().map(|local| spread(context, local, progress)).collect::<Result<Vec<_>, _>>()
     };
     let warnings = send_all();
@@ -147,8 +147,8 @@ fn upload(context: &Context, local: &LocalArchive, progress: &ProgressOutput) ->
     })
 }
 
-/// Waits until every control node that answers has the archive. A majority must, so that an update goes on as long as
-/// the cluster does.
+/// Waits until every reachable control node has the archive. A majority is required, so that the update can continue as
+/// long as the cluster has quorum.
 fn spread(context: &Context, local: &LocalArchive, progress: &ProgressOutput) -> Result<Vec<String>, Failure> {
     let name = local.name.display();
     let mut furthest = 0;

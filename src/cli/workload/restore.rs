@@ -30,23 +30,23 @@ use crate::cli::{Context, confirm_by, read};
 pub(super) struct Restore {
     /// The workload's name
     workload: Name,
-    /// Use the latest restore point at or before this time, which is in UTC unless it has an offset: latest,
-    /// "1 hour ago", 90m, 9:47, yesterday, 2026-03-01T10:00+01:00, a timestamp from a log, or an id from the list
+    /// Use the latest restore point at or before this time, which is in UTC unless it has an offset. Accepts latest,
+    /// "1 hour ago", 90m, 9:47, yesterday, 2026-03-01T10:00+01:00, a timestamp from a log, or an ID from the list
     #[arg(long, value_name = "WHEN", group = "moment")]
     at: Option<String>,
-    /// Return to the files that the last restore has replaced
+    /// Undo the last restore, by returning to the files that it replaced
     #[arg(long, group = "moment")]
     undo: bool,
-    /// Write the files into this new directory on the host of the data, and leave the workload alone
+    /// Write the files to this new directory on the host that has the data, without affecting the workload
     #[arg(long, value_name = "DIR", requires = "moment")]
     pub(super) to: Option<String>,
-    /// Give up the restore that is under way
+    /// Cancel the restore that is in progress
     #[arg(long, conflicts_with_all = ["at", "undo", "to", "detach"])]
     cancel: bool,
     /// Do not ask for confirmation
     #[arg(long)]
     yes: bool,
-    /// Return once the cluster has accepted the restore, without following it
+    /// Return as soon as the cluster has accepted the restore, without showing progress
     #[arg(long, requires = "moment")]
     detach: bool,
 }
@@ -78,7 +78,7 @@ impl Restore {
             return Ok(Output { data, human, ..answer }.warn(moments::warnings(&points)));
         };
         super::data::promote::require_leader(&answer, &format!("{} cannot be restored", self.workload))?;
-        // A repeated command follows the first one's restore, whose restore point may no longer be listed.
+        // If the command is repeated, follow the restore in progress. Its restore point may no longer be listed.
         if let Some(restore) = &status.restore
             && when == Selector::Id(restore.moment.clone())
             && restore.directory == self.to
@@ -109,7 +109,8 @@ impl Restore {
     /// Whether this command asks for the restore that is in progress.
     fn repeats(&self, restore: &RestoreStatus, when: &Selector, points: &RestorePoints<'_>) -> bool {
         let is_same_point = match when {
-            // An undo that is writing has made a held copy of its own, which is newer than the one that it restores.
+            // Once an undo starts writing, it has made its own held copy, which is newer than the copy that it
+            // restores.
             Selector::Undo => {
                 points.all.iter().any(|point| point.id == restore.moment && point.kind == MomentKind::BeforeRestore)
             }
@@ -185,7 +186,7 @@ fn describe_revision(points: &RestorePoints<'_>, point: &Moment, host: &str) -> 
     vec![format!("Revision {target} wrote this data. {name} {effect}"), follow::advice_on_images(name, Some(target))]
 }
 
-/// A workload's status, and the host that restores its data or its images.
+/// Returns a workload's status, and the host that restores its data or images.
 fn host_of_restore(workload: &Workload) -> Result<(&WorkloadStatus, &str), Failure> {
     if let (Some(status), Some(host)) = (&workload.status, data::owner(workload))
         && status.has_data
@@ -219,7 +220,7 @@ fn in_progress(name: &Name, restore: &RestoreStatus) -> Failure {
     Refusal::new(code::DATA_CHANGE_IN_PROGRESS, message, hint).into()
 }
 
-/// Which moment it is, and where.
+/// Describes a restore point and where it is stored.
 fn describe(status: &WorkloadStatus, moment: &Moment) -> Vec<String> {
     let taken = date(moment.taken);
     let mut line =
@@ -246,7 +247,7 @@ fn describe(status: &WorkloadStatus, moment: &Moment) -> Vec<String> {
     lines
 }
 
-/// What a restore of the workload's own files does, and how it is undone.
+/// Describes the effect of restoring a workload's files in place, and how to undo it.
 fn consequences(status: &WorkloadStatus, host: &str) -> [String; 2] {
     let name = &status.name;
     let stop = if status.state == WorkloadState::Down {
@@ -262,7 +263,7 @@ fn consequences(status: &WorkloadStatus, host: &str) -> [String; 2] {
     [stop, undo]
 }
 
-/// What the operator is asked to confirm.
+/// Returns the loss that the operator is asked to confirm.
 fn loss(name: &Name, moment: &Moment) -> String {
     format!(
         "{name} returns to its data of {}, and all that was written in the {} since is set aside",

@@ -1,4 +1,4 @@
-//! The address at which other nodes reach a control node or relay.
+//! Chooses the address at which other nodes reach a control node or relay.
 
 use std::net::IpAddr;
 
@@ -12,8 +12,8 @@ use crate::cli::setup::{
     inputs::{DesiredCluster, split, with_port},
 };
 
-/// The host's address. There is none if it keeps one that only its stopped node knows. `enrolled_at` is what a control
-/// node has said.
+/// Returns the host's address, or `None` if it keeps an address that only its stopped node knows. `enrolled_at` is the
+/// address that a control node reported.
 pub(super) fn choose(
     desired: &DesiredCluster,
     host: &Host,
@@ -25,11 +25,12 @@ pub(super) fn choose(
     let target = &inspected.target;
     let flag = given(&desired.addresses, target, Some(&host.name)).cloned();
     let stated = flag.clone().or_else(|| configuration.get("relay.advertised"));
-    // `restore` and `init` give the address to the cluster alone. One in the configuration would replace it.
+    // `restore` and `init` store the address only in the cluster state. Writing one to the configuration would override
+    // it.
     if !host.is_new() && enrolled_at.is_none() && stated.is_none() {
         return Ok(None);
     }
-    // A host that has taken a lost one's place need not have its address, and keeps it only if it does.
+    // A replacement host may not have the lost host's address. It keeps that address only if it has it.
     let may_move = is_replacement(host, configuration) || desired.replaces.contains(&host.name);
     let known = match enrolled_at {
         Some(address) if !may_move || (flag.is_none() && is_own(host, address)) => Some(address.to_owned()),
@@ -53,14 +54,14 @@ pub(super) fn choose(
     Ok(Some(address))
 }
 
-/// Whether the host has joined or was restored by hand, and has never had a service.
+/// Whether the host was joined or restored manually, and has never had a systemd service.
 pub(super) fn is_replacement(host: &Host, configuration: &Configuration) -> bool {
     let facts = &host.inspected.facts;
     !host.is_new() && !facts.has("enabled") && !facts.has("active") && configuration.get("relay.advertised").is_none()
 }
 
-/// Whether other nodes need IPv6 to reach this host. If its address is unknown, its listener tells: a node that
-/// listens only for IPv4 is refused an address of IPv6.
+/// Whether other nodes need IPv6 to reach this host. If the address is unknown, the listen address decides, because a
+/// node that listens only on IPv4 cannot advertise an IPv6 address.
 pub(super) fn needs_ipv6(host: &Host, configuration: &Configuration) -> bool {
     if host.role == Role::Node {
         return false;
@@ -76,7 +77,7 @@ fn is_own(host: &Host, address: &str) -> bool {
     host.inspected.facts.addresses().any(|own| own == ip)
 }
 
-/// What ssh dials, or one of the host's own addresses if that is the loopback.
+/// Returns the address that SSH connects to, or one of the host's own addresses if SSH connects over loopback.
 fn dialled(host: &Host) -> Option<String> {
     let inspected = &host.inspected;
     let is_loopback =

@@ -2,10 +2,11 @@
 
 use crate::cli::setup::configuration::{Configuration, Edit};
 
-/// Collects the keys that a host lacks.
+/// Collects the keys that a host is missing.
 pub(super) struct Edits<'a> {
     pub(super) configuration: &'a Configuration,
-    /// The name of the node that a new host was before. Another host may have that name, and its domains, by now.
+    /// The node name that a new host had previously. Another host may have taken over that name and its failure
+    /// domains.
     pub(super) former_name: Option<String>,
     pub(super) list: Vec<Edit>,
 }
@@ -18,7 +19,7 @@ impl Edits<'_> {
         }
     }
 
-    /// Leaves the operator's value alone, and returns the one that will hold.
+    /// Sets a key unless the operator has already set it, and returns the effective value.
     pub(super) fn fill(&mut self, key: &'static str, value: &str) -> String {
         let is_inherited = |value: &String| key.starts_with("domain.") && self.former_name.as_ref() == Some(value);
         let own = self.configuration.get(key).filter(|value| !is_inherited(value));

@@ -1,4 +1,4 @@
-//! The plans for hosts of every kind, from their facts.
+//! Tests the plans that are computed from the facts of various kinds of host.
 
 use data_encoding::HEXLOWER;
 use serde_json::json;
@@ -27,7 +27,7 @@ pub(in super::super) fn desired() -> DesiredCluster {
     }
 }
 
-/// An empty host with further facts, of which the last counts.
+/// An empty host with additional facts. If a fact is repeated, the last value wins.
 pub(in super::super) fn host(name: &str, more: &str) -> InspectedHost {
     let facts =
         Facts::parse(&format!("Welcome!;hostname {name}.example.org;{EMPTY};{more}").replace(';', "\n@postroad "));
@@ -115,7 +115,7 @@ fn a_member_keeps_the_address_that_it_was_given_by_hand() {
     let written = |plan: &Plan| {
         plan.hosts[0].edits().iter().find(|edit| edit.key == "relay.advertised").map(|edit| edit.value.clone())
     };
-    // After a restore, no control node runs that could tell the address.
+    // After a restore, no control node is running that could report the address.
     let restored = [host("a", &by_hand("a", 4))];
     let mut kept = plan(&desired(), &restored, None).unwrap();
     assert_eq!(written(&kept), None);
@@ -165,7 +165,7 @@ fn the_steps_are_those_that_the_hosts_lack() {
                 "a control Program Configure Found Start; b control {new} Vote; c control {new} Vote; d node {new}"
             ),
         ),
-        // Interrupted after the program, the configuration, the founding, an admission, and a vote.
+        // Interrupted after installing the binary, configuring, founding the cluster, an admission, and a promotion.
         (vec![host("a", PROGRAM)], &[], "a control Configure Found Start".to_owned()),
         (vec![host("a", &format!("{PROGRAM};{}", written("a")))], &[], "a control Found Start".to_owned()),
         (vec![host("a", &member("a", 1, "ff", false)), empty("b")], &[], format!("a control Start; b control {new}")),

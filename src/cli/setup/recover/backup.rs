@@ -1,4 +1,4 @@
-//! Gets the cluster's backup, and restores it on a new host. The authority stays on the operator's machine.
+//! Fetches the cluster's backup, and restores it on a new host. The authority stays on the operator's machine.
 
 use std::{
     collections::BTreeMap,
@@ -39,13 +39,13 @@ use crate::cli::{
 
 #[derive(Debug, Args)]
 pub(super) struct BackupSource {
-    /// If every control node is lost: the location of the nightly backups, or a file of postroad backup
+    /// If all control nodes are lost: the location of the nightly backups, or a file that postroad backup wrote
     #[arg(long, value_name = "LOCATION")]
     backups: Option<String>,
-    /// The key of the nightly backups; for a file of postroad backup, its passphrase or its age key
+    /// The key file of the nightly backups. For a backup file, its passphrase or age key
     #[arg(long, value_name = "FILE", requires = "backups")]
     key_file: Option<PathBuf>,
-    /// A file with the credentials of that location, as for backups set
+    /// A file with the credentials for the backup location, in the same format as for backups set
     #[arg(long, value_name = "FILE", requires = "backups")]
     env_file: Option<PathBuf>,
 }
@@ -92,7 +92,8 @@ impl BackupSource {
         Ok(OpenedBackup { document, backup })
     }
 
-    /// A new host reads the backup, because only the hosts need restic, and only they may have the directory mounted.
+    /// Fetches the backup through a new host, because only the hosts need restic, and the backup directory may be
+    /// mounted only there.
     fn fetch(
         &self,
         place: &str,
@@ -130,7 +131,7 @@ impl BackupSource {
             }
         }
         say(&format!("{target}: reading the cluster's backup"));
-        // No name and no value has a line end, so each line is one variable.
+        // Names and values contain no newlines, so each line is one variable.
         let mut lines = String::new();
         for (name, value) in &variables {
             let _ = writeln!(lines, "{name}={value}");
@@ -160,7 +161,7 @@ impl BackupSource {
     }
 }
 
-/// The fingerprint in the authority's file, which identifies the cluster's snapshots. Reading it needs no passphrase.
+/// Returns the fingerprint in the authority file, which identifies the cluster's snapshots. No passphrase is needed.
 fn stated_fingerprint(cluster: &Name, given: Option<&Path>) -> Result<String, Failure> {
     let saved = Saved::read(cluster)?.and_then(|saved| saved.authority);
     let path = match given.map(Path::to_owned).or(saved) {
@@ -176,7 +177,7 @@ fn stated_fingerprint(cluster: &Name, given: Option<&Path>) -> Result<String, Fa
     Authority::stated_fingerprint(text.as_bytes()).map_err(|error| unreadable(error.to_string()))
 }
 
-/// Takes the plan's [`Step::Restore`], if an earlier run has not.
+/// Performs the plan's [`Step::Restore`], unless an earlier run already did.
 pub(super) fn restore(
     plan: &Plan,
     opened: &OpenedBackup,

@@ -1,6 +1,6 @@
-//! Refuses a new host whose address or `domain.host` the cluster would refuse.
+//! Rejects a new host whose address or `domain.host` the cluster would reject.
 //!
-//! A node that takes a lost one's place announces both only once it runs, when it is too late for a plan.
+//! A replacement node announces these only once it is running, which is too late to change the plan.
 
 use postroad_cluster::{
     command::implied_roles,
@@ -18,7 +18,7 @@ use crate::cli::setup::{
     plan::{Host, Plan},
 };
 
-/// Where a node is, or will be.
+/// A node's current or planned location.
 struct Place<'a> {
     node: &'a str,
     role: Role,
@@ -37,7 +37,7 @@ impl<'a> Place<'a> {
         Some(Self { node: host.name.as_str(), role: host.role, address, machine: host.machine.as_ref() })
     }
 
-    /// Only the roles, the address and the domain of the record have a meaning.
+    /// Only the roles, address and domain of the returned record are meaningful.
     fn to_record(&self, name: &Name) -> NodeRecord {
         NodeRecord {
             name: name.clone(),
@@ -57,15 +57,15 @@ impl<'a> Place<'a> {
     }
 }
 
-/// `roster` includes the lost nodes. Each keeps its place until a new host announces another, and the new hosts do that
-/// in any order.
+/// `roster` includes the lost nodes. Each keeps its location until its replacement announces a new one, and the
+/// replacements do so in any order.
 pub(super) fn check(plan: &Plan, roster: &Roster) -> Result<(), Failure> {
     let recorded = roster.nodes.iter().filter_map(Place::recorded);
     let places: Vec<Place> = recorded.chain(plan.named().filter_map(Place::planned)).collect();
     for host in plan.named() {
         let Some(own) = Place::planned(host) else { continue };
         for other in places.iter().filter(|other| other.node != own.node) {
-            // The cluster's own rule decides, in a state that has only these two nodes.
+            // Apply the cluster's own rule to a state that contains only these two nodes.
             let nodes =
                 collect::map([(NodeId(1), own.to_record(&host.name)), (NodeId(2), other.to_record(&host.name))]);
             let state = ClusterState { level: Level::NEWEST, nodes, ..ClusterState::default() };
@@ -77,7 +77,7 @@ pub(super) fn check(plan: &Plan, roster: &Roster) -> Result<(), Failure> {
     Ok(())
 }
 
-/// The cluster's own hints need a leader, and would remove the other node.
+/// Replaces the cluster's hints, which require a leader and would remove the other node.
 fn explain(refusal: Refusal, host: &Host, own: &Place, other: &Place) -> Refusal {
     if refusal.code != code::RELAY_EXISTS && refusal.code != code::ADDRESS_TAKEN {
         return refusal;

@@ -29,7 +29,7 @@ const LOOKUP_TIMEOUT: Duration = Duration::from_secs(10);
 pub(super) struct DnsReport {
     /// The records of each name that needs a change, or that could not be checked.
     pub(super) records: Vec<DnsRecord>,
-    /// One sentence for each name that was not seen to point only at reachable hosts.
+    /// One sentence for each name that was not confirmed to point only at reachable hosts.
     pub(super) problems: Vec<String>,
 }
 

@@ -49,7 +49,7 @@ pub(in super::super) fn check(level: Level, nodes: &[Node], lost: &[Name], is_re
     Ok(())
 }
 
-/// The plan's sentence about the level.
+/// Returns the plan's sentence about the format level.
 pub(super) fn describe(level: Level) -> Option<String> {
     if level >= NEEDED {
         return None;

@@ -1,4 +1,4 @@
-//! What a loss calls for, and what the operator has to know before it is done.
+//! Plans the recovery from lost hosts, and describes its consequences to the operator.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -31,14 +31,14 @@ use crate::cli::setup::{
     steps,
 };
 
-/// One `--off`.
+/// One `--off` argument.
 #[derive(Clone, Debug)]
 pub(super) struct LostNode {
     pub(super) node: Name,
     pub(super) target: Option<Target>,
 }
 
-/// `NODE` or `NODE=TARGET`.
+/// Parses `NODE` or `NODE=TARGET`.
 pub(super) fn parse_lost_node(text: &str) -> Result<LostNode, String> {
     let (node, target) = text.split_once('=').map_or((text, None), |(node, target)| (node, Some(target)));
     let node = node.parse().map_err(|error| format!("{error}; write the node's name, as in fra-1=root@new-server"))?;
@@ -55,7 +55,7 @@ pub(super) fn check_distinct(all: &[LostNode]) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Every name, since the operator vouches for each.
+/// Lists all names without truncation, because the operator vouches for each of them.
 pub(super) fn list(names: &[Name]) -> String {
     names.iter().map(Name::as_str).collect::<Vec<_>>().join(", ")
 }
@@ -64,7 +64,7 @@ pub(super) fn refused(message: String, hint: impl Into<String>) -> Failure {
     Refusal::new(code::RECOVERY_REFUSED, message, hint.into()).into()
 }
 
-/// The cluster, as a control node or a backup knows it.
+/// The cluster, according to a control node or a backup.
 #[derive(Default)]
 pub(super) struct ClusterView {
     roster: Roster,
@@ -73,12 +73,12 @@ pub(super) struct ClusterView {
     voters: Vec<String>,
     has_leader: bool,
     level: Level,
-    /// What the nodes have reported. A backup has no reports.
+    /// The nodes' reports. A backup contains none.
     nodes: Vec<Node>,
     workloads: Vec<WorkloadStatus>,
-    /// When the backup was taken, if this is from one.
+    /// When the backup was taken, if this view comes from a backup.
     taken: Option<WallTime>,
-    /// Whether the workloads' data has backups, as far as a backup of the cluster tells.
+    /// Whether the workloads' data is backed up, according to the cluster's backup.
     has_data_backups: bool,
 }
 
@@ -130,31 +130,31 @@ impl ClusterView {
 /// How the cluster gets a leader.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Strategy {
-    /// Most of its voters are left.
+    /// A majority of the voters survived.
     Quorum,
-    /// The control node on this host goes on without the other voters.
+    /// The control node on this host continues without the other voters.
     SoleSurvivor { target: Target, lost: Vec<String> },
-    /// This new host begins from the backup.
+    /// The backup is restored on this new host.
     Restore { target: Target },
 }
 
 #[derive(Debug)]
 pub(super) struct RecoveryPlan {
-    /// Every node that the command names.
+    /// All nodes given with `--off`.
     pub(super) named: Vec<Name>,
-    /// Those that the cluster has yet to give up. An earlier run has replaced the others.
+    /// The nodes that still have to be declared off. An earlier run has replaced the others.
     pub(super) declared: Vec<Name>,
-    /// Those that get no new host.
+    /// The nodes that get no replacement host.
     pub(super) vacant: Vec<Name>,
-    /// The hosts of the context that have not answered, and that the command does not name.
+    /// The context's hosts that did not respond and were not given with `--off`.
     silent: Vec<String>,
-    /// The declared hosts that ssh could not ask, because the context lacks them.
+    /// The declared hosts that could not be checked over SSH, because they are not in the context.
     unchecked: Vec<Name>,
     pub(super) strategy: Strategy,
 }
 
 impl RecoveryPlan {
-    /// `in_context` are the nodes that the context has.
+    /// `in_context` lists the nodes in the context.
     pub(super) fn find(
         cluster: &Name,
         all: &[LostNode],
@@ -166,7 +166,7 @@ impl RecoveryPlan {
         for lost_node in all {
             let node = &lost_node.node;
             let host = inspected.iter().find(|host| lost_node.target.as_ref() == Some(&host.target));
-            // An earlier run may have removed a control node on which nothing depended, or left it out of a restore.
+            // An earlier run may have removed a control node that nothing depended on, or left it out of a restore.
             if view.roster.node(node).is_none() && !in_context.contains(&node) {
                 let names = some(view.roster.nodes.iter().map(|node| &node.name));
                 let message = format!("{cluster} has no node {node}");
@@ -193,7 +193,8 @@ impl RecoveryPlan {
         Ok(Self { named, declared, vacant, silent, unchecked, strategy })
     }
 
-    /// The plan of `setup` for the new hosts, in the cluster as it will be once the lost ones are declared off.
+    /// Builds the `setup` plan for the new hosts, against the cluster as it will be once the lost hosts are declared
+    /// off.
     pub(super) fn plan_hosts(
         &self,
         desired: &mut DesiredCluster,
@@ -215,7 +216,8 @@ impl RecoveryPlan {
             } else if is_among(&self.declared, node) {
                 node.is_promoted = false;
             }
-            // A site that is not just the host's own name was the operator's choice. A flag comes later, and wins.
+            // A site that differs from the node's name was chosen by the operator, so keep it. Flags come later in the
+            // list, and take precedence.
             if let Some(site) = node.site.clone().filter(|site| site.as_str() != node.name) {
                 desired.sites.insert(0, (node.name.clone(), site));
             }
@@ -228,7 +230,8 @@ impl RecoveryPlan {
             }
         }
         if !self.vacant.is_empty() {
-            // They would advise other hosts, and the command says how to replace these.
+            // The notes would suggest adding other hosts, but this command already explains how to replace the lost
+            // hosts.
             plan.notes.clear();
         }
         Ok(plan)
@@ -241,7 +244,7 @@ impl RecoveryPlan {
         format!("these hosts are off, and can never return with their data: {}", list(&self.declared))
     }
 
-    /// What is done and lost, and what the lost hosts could still do.
+    /// Describes the actions, the data loss, and what the lost hosts could still do.
     pub(super) fn describe(&self, view: &ClusterView) -> Vec<String> {
         let mut sentences = Vec::new();
         let declared = list(&self.declared);
@@ -297,13 +300,13 @@ impl RecoveryPlan {
     fn describe_workloads(&self, view: &ClusterView) -> Vec<String> {
         let lost = self.lost_hosts(view);
         let is_declared = |node: &str| self.declared.iter().any(|declared| declared.as_str() == node);
-        // An earlier run may have brought a workload back.
+        // An earlier run may have recovered a workload already.
         let down = view.workloads.iter().filter(|status| status.serving().all(|replica| is_declared(&replica.node)));
         down.flat_map(|status| recovery::describe(status, &lost, now())).collect()
     }
 }
 
-/// Whether an earlier run has made this host the node. A host that may still run the lost node's replicas is refused.
+/// Whether an earlier run already made this host the node. Rejects a host that may still run the lost node's replicas.
 fn has_replaced(cluster: &Name, host: &InspectedHost, node: &Name, view: &ClusterView) -> Result<bool, Failure> {
     let Some(member) = host.member_of(cluster).filter(|member| member.name == *node) else {
         if host.facts.has("keepers") && host.facts.membership() == Ok(None) {
@@ -376,7 +379,7 @@ fn strategy_from_backup(
     }
     let replaced: Vec<&LostNode> =
         all.iter().filter(|lost_node| lost_node.target.is_some() && view.is_control(&lost_node.node)).collect();
-    // An earlier run may have restored the backup, and not started the node.
+    // An earlier run may have restored the backup without starting the node.
     let restored = replaced.iter().find(|lost_node| host_of(cluster, inspected, lost_node.node.as_str()).is_some());
     let Some(target) = restored.or(replaced.first()).and_then(|lost_node| lost_node.target.clone()) else {
         return Err(

@@ -1,6 +1,6 @@
-//! What a new host gets of the settings and the deploy keys that the surviving hosts have.
+//! Copies settings and deploy keys from the surviving hosts to a new host.
 //!
-//! Only what all of them agree on is passed on, and the plan shows it, because any one of them may be compromised.
+//! Any one survivor may be compromised, so only what all of them agree on is copied, and the plan shows it.
 
 use std::net::SocketAddr;
 
@@ -21,22 +21,22 @@ use crate::cli::{
     },
 };
 
-/// The sections that say nothing about one machine. `[update]` is not among them, since no host may add a release key.
+/// The sections that are not specific to one machine. `[update]` is excluded, because no host may add a release key.
 const SECTIONS: [&str; 6] = ["alert", "console", "health", "http", "link", "log"];
 
-/// `setup` decides on the ports of the ingress, and each host has its own addresses.
+/// Keys that are never copied: `setup` chooses the ingress ports, and each host has its own addresses.
 const OWN_KEYS: [&str; 3] = ["http.listen", "http.listen_tls", "health.dns_addresses"];
 
 pub(super) struct SharedSettings<'a> {
     recipients: Vec<Recipient<'a>>,
     deploy_keys: Vec<SharedKey>,
-    /// What could not be found out.
+    /// Warnings about what could not be determined.
     warnings: Vec<String>,
 }
 
 struct Recipient<'a> {
     host: &'a Host,
-    /// The configuration of one of the hosts that it takes after, and the keys on which all of them agree.
+    /// The configuration of one of the hosts to copy from. `keys` lists the keys on which all of those hosts agree.
     reference: Option<Configuration>,
     keys: Vec<&'static Key>,
 }
@@ -61,7 +61,7 @@ impl<'a> SharedSettings<'a> {
         let survivors: Vec<&Host> = plan.hosts.iter().filter(|host| !host.inspected.is_named).collect();
         let parse = |host: &Host| Configuration::parse(&host.inspected.facts.configuration()).ok();
         for host in plan.named().filter(|host| host.steps.contains(&Step::Start)) {
-            // Only control nodes need `[alert]`, so a host takes after those of its role if there are any.
+            // Only control nodes need `[alert]`, so copy from survivors with the same role, if there are any.
             let has_peers = survivors.iter().any(|other| other.role == host.role);
             let peers = survivors.iter().filter(|other| other.role == host.role || !has_peers);
             let mut references: Vec<Configuration> = peers.filter_map(|other| parse(other)).collect();
@@ -79,7 +79,7 @@ impl<'a> SharedSettings<'a> {
         shared_settings
     }
 
-    /// The sentences of the plan.
+    /// Returns the sentences to show in the plan.
     pub(super) fn describe(&self) -> Vec<String> {
         let mut sentences = Vec::new();
         for Recipient { host, reference, keys } in self.recipients.iter().filter(|recipient| !recipient.keys.is_empty())
@@ -132,7 +132,7 @@ impl<'a> SharedSettings<'a> {
         missing
     }
 
-    /// The cluster works without all this, so each failure is only a warning.
+    /// Applies the settings and keys. Failures are only warnings, because the cluster works without them.
     pub(super) fn apply(&self) -> Vec<String> {
         let mut warnings = self.warnings.clone();
         for recipient in &self.recipients {
@@ -150,7 +150,7 @@ impl<'a> SharedSettings<'a> {
 }
 
 impl Recipient<'_> {
-    /// Files are not copied, since a script may need others that only its author knows.
+    /// Does not copy files, because a script may depend on other files that only its author knows about.
     fn apply_settings(&self) -> Option<String> {
         let failure = self.write(&self.keys).err()?;
         let name = &self.host.name;

@@ -1,4 +1,5 @@
-//! Brings the workloads back after a loss. [`WorkloadRecovery`] makes the decisions, and this module carries them out.
+//! Recovers the workloads after hosts are lost. [`WorkloadRecovery`] makes the decisions, and this module executes
+//! them.
 
 use std::{
     collections::BTreeMap,
@@ -62,7 +63,7 @@ impl<'a> Workloads<'a> {
         Self { client, lost, recoveries: BTreeMap::new() }
     }
 
-    /// Does what each workload needs in this phase, and waits until none needs more.
+    /// Runs this phase for each workload, and waits until all workloads have finished it.
     pub(super) fn recover(&mut self, phase: Phase) -> Result<Vec<Outcome>, Failure> {
         if phase == Phase::AfterNewHosts {
             say("waiting until the workloads run");
@@ -97,7 +98,7 @@ impl<'a> Workloads<'a> {
         }
     }
 
-    /// Takes one step, and returns the result once the workload needs no more.
+    /// Performs one step. Returns the result once the workload needs no further steps.
     fn advance(&mut self, status: &WorkloadStatus, phase: Phase, started: Instant) -> Option<Result<(), String>> {
         let name = &status.name;
         let time = || Now { wall: now(), elapsed: started.elapsed() };
@@ -122,7 +123,7 @@ impl<'a> Workloads<'a> {
     }
 }
 
-/// Returns the log entry of the order.
+/// Sends an order, and returns the index of its log entry.
 fn send(client: &Client, lost: &LostHosts, status: &WorkloadStatus, order: &Order) -> Result<u64, Failure> {
     let name = &status.name;
     let (request, doing) = match order {

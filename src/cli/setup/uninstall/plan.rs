@@ -1,4 +1,4 @@
-//! What becomes of each workload when its cluster ends, or why the cluster cannot end now.
+//! Plans what happens to each workload when its cluster is uninstalled, or explains why it cannot be uninstalled now.
 
 use postroad_api::{
     status::workload::{OriginalStatus, WorkloadState, WorkloadStatus},
@@ -15,34 +15,34 @@ use postroad_cluster::{
 };
 use postroad_host::output::errors::Failure;
 
-/// A host of the context, as it was found.
+/// An inspected host from the context.
 pub(super) struct Host {
     pub(super) node: Name,
     pub(super) target: Target,
-    /// The fingerprint of the cluster whose keys it has.
+    /// The fingerprint of the cluster whose keys the host has.
     pub(super) fingerprint: Option<String>,
     pub(super) is_running: bool,
     pub(super) is_control: bool,
-    /// Whether systemd runs a node there, now or at boot.
+    /// Whether systemd runs a node on the host, now or at boot.
     pub(super) has_service: bool,
-    /// Whether an earlier run has stopped all workloads, and has begun to take this node out.
+    /// Whether an earlier run stopped all workloads and started to remove this node.
     pub(super) is_leaving: bool,
-    /// The projects that an earlier run has chosen to start here.
+    /// The projects that an earlier run chose to start on this host.
     pub(super) marks: Vec<Name>,
 }
 
-/// What a control node has said.
+/// The cluster, as reported by a control node.
 pub(super) struct Cluster {
-    /// The name of each node, and whether it reports.
+    /// The name of each node, and whether it is reachable.
     pub(super) nodes: Vec<(String, bool)>,
     pub(super) workloads: Vec<Workload>,
 }
 
-/// A project that goes on under Compose.
+/// A project that will keep running under Compose.
 pub(super) struct Project<'a> {
     pub(super) name: &'a Name,
     pub(super) host: &'a Host,
-    /// The services to start. Nothing if an earlier run has written the project, and has stopped it.
+    /// The services to start. `None` if an earlier run already wrote the project's files and stopped it.
     pub(super) services: Option<Vec<&'a str>>,
 }
 
@@ -50,13 +50,13 @@ pub(super) struct Project<'a> {
 pub(super) struct Plan<'a> {
     pub(super) projects: Vec<Project<'a>>,
     pub(super) given_back: Vec<&'a Workload>,
-    /// All other workloads, the projects among them.
+    /// All other workloads, including the projects.
     pub(super) stopped: Vec<&'a Workload>,
     /// A sentence about each workload.
     pub(super) fates: Vec<String>,
 }
 
-/// Whether the hosts may still run workloads, so that the cluster has to be asked.
+/// Whether the hosts may still be running workloads, in which case the cluster must be queried.
 pub(super) fn needs_cluster(hosts: &[Host]) -> Result<bool, Failure> {
     let mut members = hosts.iter().filter(|host| host.fingerprint.is_some());
     if let Some(first) = members.next()
@@ -70,7 +70,7 @@ pub(super) fn needs_cluster(hosts: &[Host]) -> Result<bool, Failure> {
     Ok(!is_given_up && hosts.iter().any(|host| host.fingerprint.is_some() || host.has_service))
 }
 
-/// There is no `cluster` once it has given its workloads up.
+/// `cluster` is `None` once the cluster has stopped managing its workloads.
 pub(super) fn plan<'a>(hosts: &'a [Host], cluster: Option<&'a Cluster>) -> Result<Plan<'a>, Failure> {
     let mut plan = Plan::default();
     let Some(cluster) = cluster else {
@@ -124,7 +124,7 @@ pub(super) fn plan<'a>(hosts: &'a [Host], cluster: Option<&'a Cluster>) -> Resul
     Ok(plan)
 }
 
-/// A node that is not taken out would go on with what it last knew, beside the projects under Compose.
+/// Checks that the node can be removed. Otherwise it would keep running its last known workloads alongside Compose.
 fn check_node(hosts: &[Host], node: &str, is_alive: bool) -> Result<(), Failure> {
     let if_lost = format!("If it is lost, switch it off for good, and run: postroad node remove {node} --force");
     let Some(host) = hosts.iter().find(|host| host.node.as_str() == node) else {
@@ -152,7 +152,7 @@ fn may_run_on(status: &WorkloadStatus, node: &str) -> bool {
     status.data.as_ref().is_none_or(|data| data.owner == node)
 }
 
-/// An updated project goes on as it runs now, because its original's images may not work with its data any more.
+/// An updated project keeps its current version, because the original's images may no longer work with its data.
 fn original_to_give_back<'a>(workload: &Workload, status: &'a WorkloadStatus) -> Option<&'a OriginalStatus> {
     let original = status.original.as_ref()?;
     let is_outdated = is_project(workload) && is_updated(status);
@@ -171,7 +171,8 @@ fn project<'a>(
     }
     let mut possible = hosts.iter().filter(|host| may_run_on(status, host.node.as_str()));
     if !status.is_wanted() {
-        // Only a node that is to run a project has its secrets, so a stopped one cannot be written.
+        // A stopped project's files cannot be written, because a node has a project's secrets only while it is assigned
+        // the project.
         let marked = possible.find(|host| host.marks.contains(name));
         return Ok(marked.map(|host| Project { name, host, services: None }));
     }
@@ -186,7 +187,7 @@ fn project<'a>(
     Err(unsettled(name, "has no healthy replica that could go on"))
 }
 
-/// A seed or a migration must not run again, and Docker would restart it without end.
+/// A seed job or migration must not run again, and Docker would restart it forever.
 fn keeps_running(service: &ServiceReport) -> bool {
     let resting = [ServiceReport::HAS_FINISHED, ServiceReport::WAS_STOPPED, "has the restart policy no"];
     let rests = resting.into_iter().any(|words| service.state.starts_with(words));
@@ -215,7 +216,7 @@ mod tests {
 
     use super::*;
 
-    /// The hosts `a` and `b`. A word such as `b:marked` says how one differs from a running node.
+    /// Builds the hosts `a` and `b`. A word such as `b:marked` specifies how a host differs from a running node.
     fn hosts(words: &str) -> Vec<Host> {
         let host = |node: &str| {
             let is = |word: &str| words.contains(&format!("{node}:{word}"));
@@ -234,7 +235,7 @@ mod tests {
         ["a", "b"].into_iter().filter(|node| !words.contains(&format!("{node}:absent"))).map(host).collect()
     }
 
-    /// A workload that runs on `b`, unless `changes` to its status say otherwise.
+    /// Builds a cluster with a workload that runs on `b`. `changes` overrides fields of the workload's status.
     fn cluster(kind: &str, changes: &Value) -> Cluster {
         let services = json!([
             { "name": "web", "state": "runs" },

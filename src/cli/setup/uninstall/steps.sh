@@ -1,10 +1,10 @@
 # shellcheck shell=sh
-# Runs the step $1 of `postroad uninstall`, as root and under the lock of setup's steps. Each may be repeated.
+# Runs step $1 of `postroad uninstall` as root, under the same lock as setup's steps. Every step is safe to repeat.
 set -eu
 unset COMPOSE_FILE COMPOSE_PROJECT_NAME
-# A file for each project that is to go on here, with its directory and the services to start.
+# Contains one file for each project that will run on this host, with its directory and the services to start.
 marks=/etc/postroad/uninstall
-# It says that all workloads have stopped, which a cluster that has lost some of its nodes cannot say any more.
+# Records that all workloads have stopped. The cluster cannot confirm that once some of its nodes are removed.
 leaving=/etc/postroad/uninstall.leaving
 program=
 for path in /usr/bin/postroad /usr/local/bin/postroad; do
@@ -42,10 +42,11 @@ mark)
     directory=${2%/*}
     shift 2
     cd "$directory"
-    # The node has restarted these services whatever their policies. With this one, Docker starts them after a boot.
+    # The node restarted these services regardless of their restart policies. This policy makes Docker start them at
+    # boot.
     { echo 'services:'; printf '  "%s": { restart: unless-stopped }\n' "$@"; } >compose.override.yaml
     find_compose
-    # The tool's message could quote a password.
+    # Hide Compose's error message, because it could quote a password.
     $compose config --quiet >/dev/null 2>&1 || fail "$compose config fails in $directory"
     mkdir -p $marks
     printf '%s\n' "$directory" "$*" >$marks/.new
@@ -61,7 +62,7 @@ leave)
         quietly systemctl disable postroad.service
         quietly systemctl stop postroad.service 'postroad-keeper@*.service'
     fi
-    # Without its keys the node never runs again. This fails while it runs outside systemd.
+    # Without its keys, the node can never run again. This fails while the node is running outside systemd.
     if [ -n "$program" ] && ! said=$("$program" --json leave --forget 2>&1); then
         echo "$said" | grep -q '"NODE_LEFT"' || fail "$said"
     fi
@@ -77,13 +78,14 @@ start)
     if [ -n "$places" ] && echo "$places" | grep -qvxF "in $directory"; then
         fail "another project called $project runs here, so change the name in compose.yaml"
     fi
-    # These cannot start without their gate. Their volumes stay, and Docker refuses to remove one that runs.
+    # These containers cannot start without their gate. Their volumes are kept, and Docker does not remove a running
+    # container.
     owner=$(cat ../../engine/owner)
     gated=$(docker ps --all --quiet --filter "label=postroad.owner=$owner" --filter "label=postroad.workload=$1")
     for container in $gated; do quietly docker rm "$container"; done
     # Docker may have been started at boot only by the node's connection to its socket.
     if has_unit docker.service; then quietly systemctl enable docker.service; fi
-    # The limit is that for which services wait for each other under a node.
+    # The timeout matches how long services wait for each other under a node.
     # shellcheck disable=SC2086 # Both are lists of plain words.
     quietly timeout 600 $compose up --detach --no-deps $services
     sync

@@ -1,4 +1,4 @@
-//! Which nodes an upgrade concerns, each with its host, or why it is refused. It asks nobody.
+//! Determines the nodes that an upgrade covers and their hosts, or why the upgrade is rejected. It performs no I/O.
 
 use postroad_cluster::{
     archive::ReleaseVersion,
@@ -27,7 +27,7 @@ pub(super) struct Member<'a> {
 #[derive(Debug)]
 pub(super) struct Members<'a> {
     pub(super) all: Vec<Member<'a>>,
-    /// The nodes that are left out although the operator has not asked for that.
+    /// Notes about the nodes that are skipped although the operator did not request it.
     pub(super) notes: Vec<String>,
 }
 
@@ -103,7 +103,8 @@ impl<'a> Members<'a> {
         self.all.iter().filter(|member| member.is_outdated)
     }
 
-    /// The nodes that must trust the key: those that install the release, and a control node that takes its upload.
+    /// Returns the nodes that must trust the key: those that install the release, and a control node to accept the
+    /// upload.
     pub(super) fn trusting(&self) -> Vec<&Member<'a>> {
         let mut trusting: Vec<&Member<'a>> = self.outdated().collect();
         if trusting.iter().all(|member| member.role != Role::Control) {
@@ -150,7 +151,8 @@ mod tests {
         let roster =
             Roster { fingerprint: "ff".to_owned(), nodes: vec![node("a", Role::Control), node("b", Role::Node)] };
         let programs = Program { machine: Some("x86_64"), ..Program::default() };
-        // The cluster and the facts of b's host, and what is skipped; the nodes that trust the key, or the refusal.
+        // Each case has the fingerprint and facts of b's host, and the skipped nodes. The expected result is the nodes
+        // that trust the key, or the error code.
         for (fingerprint, facts, skip, expected) in [
             ("ff", "active;node-release 0.3.0", "", "b, a"),
             ("ff", "active;node-release 0.5.0", "", "RELEASE_OLDER"),

@@ -1,8 +1,8 @@
-//! Says what a standby costs: the workload then runs under a lease, and so depends on the relays that vote on that.
+//! Explains the cost of a standby: the workload then runs under a lease, so it depends on the relays that vote on it.
 
 use postroad_cluster::workload::limits::VOTERS_MIN;
 
-/// `voters` are the names of those relays. They may not be chosen yet.
+/// `voters` lists the names of the voting relays, which may not have been chosen yet.
 pub(in crate::cli::workload) fn describe_price(workload: &str, voters: &[&str]) -> String {
     let condition = if voters.len() < VOTERS_MIN {
         "a majority of the relays that vote on its lease. Without that majority".to_owned()

@@ -1,4 +1,4 @@
-//! `postroad workload move` for a workload with data, and printing a change of its owner while that is followed.
+//! Implements `postroad workload move` for a workload with data, and prints the progress of a change of owner.
 
 use std::time::{Duration, Instant};
 
@@ -21,10 +21,10 @@ use serde_json::json;
 use super::super::{follow::interrupt::Interrupt, wait::wait};
 use crate::cli::{Context, read};
 
-/// How often a log gets a line about the bytes.
+/// How often the transfer progress is printed when the output goes to a log.
 const LINE_EVERY: Duration = Duration::from_secs(10);
 
-/// Moves a workload with its data. `answer` describes it as it is.
+/// Moves a workload with its data. `answer` describes the workload's current state.
 pub(in crate::cli::workload) fn move_to(
     context: &Context,
     answer: Output,
@@ -34,7 +34,7 @@ pub(in crate::cli::workload) fn move_to(
     let before: Workload = read(&answer)?;
     let name = &before.name;
     let data = data::status(&before);
-    // A command that is repeated follows the move of the first.
+    // If the command is repeated, follow the move that is already in progress.
     let (entry, answer) =
         if let Some(change) = data.and_then(|data| data.change.as_ref()).filter(|change| change.to == to) {
             (change.id, answer)
@@ -75,7 +75,7 @@ pub(super) fn continues(name: &Name, what: &str) -> String {
     )
 }
 
-/// Follows a change of owner, beginning with the workload as `first` describes it, and says how it has ended.
+/// Follows a change of owner and reports its outcome. `first` describes the workload's initial state.
 pub(in crate::cli::workload) fn follow(
     context: &Context,
     first: Output,
@@ -140,7 +140,7 @@ fn conclude(context: &Context, followed: Followed, before: Option<&WorkloadStatu
     Ok(if outcome == Outcome::Failed { outcome.mark(output) } else { super::super::change::waited(output) })
 }
 
-/// Prints a line for each step, and the bytes in between.
+/// Prints a line for each step, and the transfer progress between steps.
 struct Printer {
     output: ProgressOutput,
     step: String,

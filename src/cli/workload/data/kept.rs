@@ -1,4 +1,4 @@
-//! What `workload data`, `show` and `remove` say of earlier copies and backups, and the release of held copies.
+//! Describes earlier copies and backups for `workload data`, `show` and `remove`, and releases held copies.
 
 use postroad_api::{
     Failure, Output, endpoint,
@@ -18,11 +18,11 @@ use serde_json::{Value, json};
 
 use crate::cli::{Context, confirm_by, read};
 
-/// The fields of a workload's status that the JSON of `workload data` has too.
+/// The fields of a workload's status that are also included in the JSON output of `workload data`.
 const FIELDS: [&str; 7] =
     ["backup", "kept_copies", "earlier_bytes", "silent_hosts", "restore", "last_restore", "cleanups"];
 
-/// Adds those fields of `status` to `data`.
+/// Copies [`FIELDS`] from `status` to `data`.
 pub(super) fn with_fields(mut data: Value, status: &Value) -> Value {
     for field in FIELDS {
         data[field] = status[field].clone();
@@ -34,7 +34,7 @@ fn describe_held(copy: &Moment) -> String {
     format!("the {}, {} old, of {}", copy.summary(), copy.age(), bytes(copy.bytes.unwrap_or_default()))
 }
 
-/// The lines that `workload show` has too.
+/// Prints the lines that are shared with `workload show`.
 pub(in crate::cli::workload) fn describe(status: &WorkloadStatus, style: Style, line: &mut impl FnMut(&str, String)) {
     let name = &status.name;
     if let Some(backup) = &status.backup {
@@ -89,7 +89,7 @@ fn describe_backup(name: &Name, backup: &BackupStatus, style: Style, line: &mut 
     }
 }
 
-/// All lines of `workload data` about earlier copies, backups and restores.
+/// Prints all lines of `workload data` about earlier copies, backups and restores.
 pub(super) fn describe_all(workload: &Workload, style: Style, line: &mut impl FnMut(&str, String)) {
     let Some(status) = workload.status.as_ref().filter(|status| status.has_data || status.backup.is_some()) else {
         return;
@@ -121,7 +121,7 @@ pub(super) fn describe_all(workload: &Workload, style: Style, line: &mut impl Fn
     }
 }
 
-/// What else stays of a workload that is removed, and what may be deleted. The newest data never is.
+/// Describes what else remains of a removed workload, and what can be deleted. Never suggests deleting the newest data.
 pub(super) fn remains(status: &WorkloadStatus) -> Vec<String> {
     let mut lines = Vec::new();
     let holders = status.held_copies().filter_map(|copy| copy.node.as_ref()).collect_set();
@@ -141,7 +141,7 @@ pub(super) fn remains(status: &WorkloadStatus) -> Vec<String> {
         return lines;
     }
     lines.push(format!("{owner} has the newest data, so keep that for as long as you may need it"));
-    // A held copy takes most of its blocks from the files of its standby.
+    // A held copy shares most of its blocks with the standby's files.
     if let Some(standby) = data.promotable()
         && holders.is_empty()
     {
@@ -177,7 +177,7 @@ pub(in crate::cli::workload) fn release(context: &Context, name: &Name, yes: boo
         }
         let count = plural(ids.len() as u64, "held moment");
         confirm_by(name.as_str(), yes, &format!("{name} loses {count} for good, with all that exists only there"))?;
-        // The copies are named, so that no other is released than those that were shown.
+        // List the copies explicitly, so that only the copies that were shown are released.
         let order = WorkloadRestoreOrder::Release { copies: ids.clone() };
         let answer = client.send(endpoint::WORKLOAD_RESTORE.with(name, &order))?;
         let freed = if held.is_empty() { "" } else { "; the hosts free the disk space shortly" };

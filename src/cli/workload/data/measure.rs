@@ -1,4 +1,4 @@
-//! What `workload check` says of data: its size, the pause of a copy, and what would keep it from being copied.
+//! The data checks of `workload check`: the data's size, the pause that a copy causes, and any obstacles to copying.
 
 use postroad_admin::model::survival;
 use postroad_api::{
@@ -23,17 +23,18 @@ use postroad_core::collect::Collect as _;
 
 use super::super::check::{Report, finding};
 
-/// The data that is checked.
+/// The data to check.
 pub(in crate::cli::workload) struct Subject<'a> {
     pub(in crate::cli::workload) name: &'a Name,
     pub(in crate::cli::workload) spec: &'a WorkloadSpec,
     pub(in crate::cli::workload) owner: &'a str,
-    /// The containers that are not adopted yet.
+    /// The containers that have not been adopted yet.
     pub(in crate::cli::workload) original: Vec<String>,
 }
 
 impl Subject<'_> {
-    /// Adds a line for each mount and directory. What stands against copies is an obstacle only where they are wanted.
+    /// Adds a line for each mount and directory. A problem with copying counts as an obstacle only if copies are
+    /// wanted.
     pub(in crate::cli::workload) fn check(&self, client: &Client, report: &mut Report) {
         let name = self.name;
         let spec = self.spec;
@@ -106,7 +107,7 @@ impl Subject<'_> {
             found.push(finding("AVAILABILITY_NOT_COPYABLE", StrayLinkStatus::from(link).summary(), hint));
         }
         if data::has_standby(spec) { &mut report.found } else { &mut report.notes }.append(&mut found);
-        // With a standby, the workload's status says this.
+        // If there is a standby, the workload's status already reports this.
         if !data::has_standby(spec) && takes_majority(client, owner) {
             let message = format!(
                 "the loss of {owner}'s host would take the control nodes' majority with it, and a promotion needs that"
@@ -122,14 +123,14 @@ impl Subject<'_> {
     }
 }
 
-/// Whether most control nodes would be gone with a node's host.
+/// Whether losing a node's host would cost the control plane its quorum.
 fn takes_majority(client: &Client, node: &str) -> bool {
     let Ok((overview, _)) = client.call(endpoint::OVERVIEW_PAGE.request()) else { return false };
     let Some(control) = &overview.control else { return false };
     survival::takes_control_majority(control, &overview.relays, node)
 }
 
-/// Adds what is known of a workload's data.
+/// Adds what is known about a workload's data to the report.
 pub(in crate::cli::workload) fn check(client: &Client, workload: &Workload, report: &mut Report) {
     let name = &workload.name;
     let owner = data::owner(workload).map_or("", String::as_str);
@@ -146,7 +147,7 @@ pub(in crate::cli::workload) fn check(client: &Client, workload: &Workload, repo
             look(),
         ));
     }
-    // The obstacle of a candidate is listed with those of all nodes.
+    // If the standby is a candidate with an obstacle, that is already listed with the other nodes' obstacles.
     if let Some(status) = &workload.status
         && let Some(standby) = data.promotable()
         && status.candidates.iter().any(|host| host.node == standby && host.obstacle.is_none())

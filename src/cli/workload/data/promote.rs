@@ -1,4 +1,4 @@
-//! `postroad workload promote`: makes a node the owner of a workload's data, once the operator has seen what that loses.
+//! `postroad workload promote`: makes a node the owner of a workload's data, after showing what will be lost.
 
 use postroad_api::{
     Failure, Output, endpoint,
@@ -37,7 +37,7 @@ pub(in crate::cli::workload) fn promote(
     let data = super::required(&before)?;
     let to = node.or(data.standby.as_deref()).ok_or_else(|| no_copy(name, data, format!("{name} has no standby")))?;
     let (mut facts, mut loss) = consequences(&before, data, to)?;
-    // A node whose own files are accepted starts on whatever it has.
+    // If the operator accepts a node's own files, the node starts with whatever it has.
     let takes_copy = !data.is_doubted && data.standby.as_deref() == Some(to);
     let lack = if takes_copy { data.why_copy_is_incomplete() } else { None };
     if let Some(lack) = &lack {
@@ -62,7 +62,7 @@ pub(in crate::cli::workload) fn promote(
     if yes {
         progress.line(&loss);
     }
-    // The node is named, so that no other is promoted than the one that was shown.
+    // Name the node explicitly, so that only the node that was shown can be promoted.
     let order = if lack.is_some() {
         WorkloadDataOrder::PromoteIncomplete { node: to.to_owned() }
     } else {
@@ -88,7 +88,8 @@ pub(in crate::cli::workload) fn promote(
     Ok(output)
 }
 
-/// Rejects a status that the leader has not confirmed, which is its only warning. Every host looks unreachable in it.
+/// Rejects a status that the leader has not confirmed, because every host appears unreachable in it. That is the only
+/// case in which a status has a warning.
 pub(in crate::cli::workload) fn require_leader(answer: &Output, effect: &str) -> Result<(), Failure> {
     let Some(warning) = answer.warnings.first() else { return Ok(()) };
     let message = format!("{effect}, because the control plane has no leader or has lost quorum: {warning}");
@@ -97,7 +98,7 @@ pub(in crate::cli::workload) fn require_leader(answer: &Output, effect: &str) ->
     Err(Refusal::new(code::NO_LEADER, message, hint).into())
 }
 
-/// What the promotion of the standby `to` means for the other restore points.
+/// Describes how promoting the standby `to` affects the other restore points.
 fn other_restore_points(status: &WorkloadStatus, to: &str) -> Vec<String> {
     let name = &status.name;
     let mut facts = Vec::new();
@@ -144,8 +145,8 @@ fn no_copy(name: &Name, data: &DataStatus, message: String) -> Failure {
         .hint(format!("See which nodes have its data, and whether {owner} answers: postroad workload data {name}"))
 }
 
-/// What the operator has to know before a promotion, and the loss that they are asked to confirm. The cluster decides
-/// what is allowed. This function refuses only where it could not describe the loss truthfully.
+/// Returns what the operator must know before a promotion, and the loss to confirm. The cluster decides what is
+/// allowed. This function fails only if it cannot describe the loss accurately.
 fn consequences(workload: &Workload, data: &DataStatus, to: &str) -> Result<(Vec<String>, String), Failure> {
     let name = &workload.name;
     let owner = &data.owner;
@@ -185,7 +186,7 @@ fn consequences(workload: &Workload, data: &DataStatus, to: &str) -> Result<(Vec
     }
     let copy =
         data.copy.ok_or_else(|| no_copy(name, data, format!("{name} cannot be promoted: {}", data.copy_summary())))?;
-    // The list of restore points dates a copy by its host's clock, and both must show the same time.
+    // Show the same time as the list of restore points, which dates a copy by its host's clock.
     let points = workload.status.as_ref().map(RestorePoints::of_copies);
     let listed = points.as_ref().and_then(|points| points.choose(&Selector::StandbyCopy).ok());
     let taken = time_of_day(listed.map_or(copy.taken, |listed| listed.taken));

@@ -1,4 +1,4 @@
-//! Prints a restore while it is followed, says how it has ended, and gives one up.
+//! Prints the progress and outcome of a restore, and cancels a restore.
 
 use postroad_api::{
     Failure, Output, endpoint,
@@ -29,7 +29,7 @@ fn continues(name: &Name, what: &str) -> String {
     )
 }
 
-/// Follows the restore that the log entry `id` has begun, beginning with the workload as `first` describes it.
+/// Follows the restore that log entry `id` started. `first` describes the workload's initial state.
 pub(super) fn follow(
     context: &Context,
     first: Output,
@@ -67,7 +67,7 @@ pub(super) fn follow(
     conclude(context, followed?, before)
 }
 
-/// What the restore waits for now.
+/// Returns what the restore is currently waiting for.
 fn step(workload: &Workload, id: u64) -> Option<String> {
     let status = workload.status.as_ref()?;
     if let Some(restore) = &status.restore {
@@ -115,7 +115,8 @@ fn conclude(context: &Context, followed: Followed, before: &WorkloadStatus) -> R
     Ok(if has_failed { Outcome::Failed.mark(output) } else { waited(output) })
 }
 
-/// What to do if the current revision's images are lost. `target` is the revision that wrote the restored data.
+/// Explains what to do if the current revision's images are lost. `target` is the revision that wrote the restored
+/// data.
 pub(super) fn advice_on_images(name: &Name, target: Option<u32>) -> String {
     match target {
         Some(revision) => {
@@ -127,7 +128,7 @@ pub(super) fn advice_on_images(name: &Name, target: Option<u32>) -> String {
     }
 }
 
-/// What a restore that has ended leaves behind.
+/// Describes what a finished restore leaves behind.
 fn aftermath(status: &WorkloadStatus, ended: &RestoreOutcomeStatus) -> Vec<String> {
     let name = &status.name;
     let node = &ended.node;
@@ -167,7 +168,8 @@ pub(super) fn cancel(context: &Context, name: &Name) -> Result<Output, Failure> 
         output = wait(context, name, None, Goal::Running, None)?;
     }
 
-    // The host may have finished before it heard of the order, which it has reported by the time of the start.
+    // The host may have finished before it received the cancellation. If so, it has reported that by the time the
+    // workload starts.
     let after: Workload = read(&output)?;
     let status = after.status.as_ref();
     let ended = status.and_then(|status| status.last_restore.as_deref()).filter(|last| last.id == restore.id);

@@ -12,7 +12,7 @@ use postroad_host::output::{format::now, result::Style, table::Table};
 
 use super::when::date;
 
-/// How large a moment is, as far as that is known.
+/// Describes the size of a restore point, as far as it is known.
 pub(super) fn size(moment: &Moment) -> String {
     match (moment.bytes, moment.files) {
         (Some(size), Some(files)) => format!("{} in {}", bytes(size), plural(files, "file")),
@@ -21,7 +21,7 @@ pub(super) fn size(moment: &Moment) -> String {
     }
 }
 
-/// Asks a host for the backups, if they are on.
+/// Fetches the list of backups from a host, if backups are enabled.
 pub(super) fn add_backups(points: &mut RestorePoints<'_>, client: &Client, host: &str) {
     let status = points.status;
     if status.backup.is_none() {
@@ -37,7 +37,7 @@ pub(super) fn add_backups(points: &mut RestorePoints<'_>, client: &Client, host:
     }
 }
 
-/// Which restore points may be missing from the list, and why.
+/// Returns warnings about the restore points that may be missing from the list, and why.
 pub(super) fn warnings(points: &RestorePoints<'_>) -> Vec<String> {
     let status = points.status;
     let mut warnings = Vec::new();
@@ -124,7 +124,7 @@ pub(super) fn choose<'a>(points: &'a RestorePoints<'_>, selector: &Selector) -> 
     })
 }
 
-/// The error for a restore point that was not found. It mentions the ones that could not be listed.
+/// Builds the error for a restore point that was not found. It mentions any restore points that could not be listed.
 fn not_found(points: &RestorePoints<'_>, message: &str) -> Failure {
     let mut parts = vec![message.to_owned()];
     parts.extend(warnings(points));
@@ -160,7 +160,7 @@ mod tests {
         moments.add_listed_backups(&[backup], WallTime(taken));
     }
 
-    /// The id of the chosen moment, or the code of the refusal.
+    /// Returns the ID of the chosen restore point, or the error code.
     fn chosen(moments: &RestorePoints<'_>, when: &Selector) -> String {
         choose(moments, when).map_or_else(|failure| failure.code.into_owned(), |moment| moment.id.clone())
     }

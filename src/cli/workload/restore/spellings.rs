@@ -1,6 +1,6 @@
-//! Reads the times that people copy from a log or type from memory. A time without an offset is in UTC.
+//! Parses times that users copy from a log or type from memory. A time without an offset is in UTC.
 //!
-//! A spelling that could mean two different times is rejected, such as `01/02/2026` or a zone like `CST`.
+//! Ambiguous input is rejected, such as `01/02/2026` or a time zone like `CST`.
 
 use jiff::{
     Timestamp, ToSpan as _,
@@ -10,7 +10,7 @@ use jiff::{
 };
 use postroad_core::time::WallTime;
 
-/// Each has `{clock}` where the time of day is, if it has one, and may be followed by an offset.
+/// The accepted formats. `{clock}` stands for the time of day, if there is one. Each may be followed by an offset.
 const LAYOUTS: [&str; 14] = [
     "%Y-%m-%d {clock}",
     "%Y-%m-%dT{clock}",
@@ -42,7 +42,7 @@ pub(super) fn parse(text: &str, now: WallTime) -> Option<WallTime> {
     time.as_millisecond().try_into().ok().map(WallTime)
 }
 
-/// Collapses spaces, and removes the name of UTC and the brackets of a log line.
+/// Collapses whitespace, and removes the words `UTC`, `GMT` and `at` and the brackets of a log line.
 fn normalize(text: &str) -> String {
     let words = text.trim().trim_matches(['[', ']']).split_whitespace();
     let is_filler = |word: &&str| ["utc", "gmt", "at"].iter().any(|filler| word.eq_ignore_ascii_case(filler));
@@ -57,7 +57,7 @@ fn parse_timestamp(text: &str, now: Timestamp) -> Option<Timestamp> {
     let lowercase = text.to_ascii_lowercase();
     let (first_word, rest) = lowercase.split_once(' ').unwrap_or((&lowercase, ""));
     match first_word {
-        // As for `date` and `git log`, this is the same time of day. Midnight would set more data aside.
+        // As in `date` and `git log`, this means the same time of day. Midnight would roll back more data.
         "yesterday" if rest.is_empty() => now.checked_sub(24.hours()).ok(),
         "yesterday" => parse_layouts(&format!("{} {rest}", today.yesterday().ok()?), today),
         "today" => parse_layouts(&format!("{today} {rest}"), today),
@@ -70,14 +70,14 @@ fn parse_timestamp(text: &str, now: Timestamp) -> Option<Timestamp> {
 
 fn parse_iso_8601(text: &str) -> Option<Timestamp> {
     let pieces = Pieces::parse(text).ok()?;
-    // Without an offset, the name of a zone would be ignored.
+    // Without an offset, the time zone name would be ignored.
     if pieces.time_zone_annotation().is_some() && pieces.offset().is_none() {
         return None;
     }
     at_offset(pieces.date(), pieces.time(), pieces.to_numeric_offset())
 }
 
-/// The format of HTTP and mail. Only a numeric offset is taken, because unknown names of zones would count as UTC.
+/// Parses the HTTP and email format. Only numeric offsets are accepted, because unknown zone names would count as UTC.
 fn parse_rfc_2822(text: &str) -> Option<Timestamp> {
     if !text.ends_with(|last: char| last.is_ascii_digit()) {
         return None;
@@ -92,7 +92,7 @@ fn parse_layouts(text: &str, today: Date) -> Option<Timestamp> {
     formats.find_map(|format| {
         let mut fields = strtime::parse(format, text).ok()?;
         match fields.year() {
-            // A year with two digits could also be a day.
+            // A two-digit year could also be a day.
             Some(year) if year < 1970 => return None,
             Some(_) => {}
             None => {

@@ -1,4 +1,4 @@
-//! Times as `workload restore --at` reads them, and as the list of moments writes them.
+//! Parses the times that `workload restore --at` accepts, and formats times for the list of restore points.
 
 use std::time::Duration;
 
@@ -10,7 +10,7 @@ use time::OffsetDateTime;
 use super::spellings;
 use crate::cli::workload::logs::lines::parse_since;
 
-/// How far the clock from which a time was read may be ahead of this machine's.
+/// How far ahead of this machine's clock a time may be, to allow for clock skew.
 const AHEAD_MAX: Duration = Duration::from_mins(1);
 
 pub(super) fn parse(text: &str, now: WallTime) -> Result<Selector, Failure> {
@@ -24,14 +24,14 @@ pub(super) fn parse(text: &str, now: WallTime) -> Result<Selector, Failure> {
     let is_date = word.as_bytes().get(4) == Some(&b'-');
     let written = if is_date { to_rfc_3339(&word) } else { to_short_age(&word) };
     let shown = cleaned(text, 64);
-    // The spellings of 0.4.0 come first, so that each keeps its meaning.
+    // Try the formats of 0.4.0 first, so that they keep their meaning.
     let Some(time) = parse_since(&written, now).ok().or_else(|| spellings::parse(text, now)) else {
         return Err(Failure::usage(format!("{shown:?} is no time, and no id of a moment")).hint(
                 "Write it as latest, \"1 hour ago\", 90m, 9:47, \"2026-03-01 10:00\" or 2026-03-01T10:00+01:00. A time is in \
                  UTC unless it has a numeric offset",
             ));
     };
-    // It would mean the latest moment, which is what somebody who gives a local time does not want.
+    // A future time would select the latest restore point, which is wrong for a user who entered a local time.
     if time > now.after(AHEAD_MAX) {
         return Err(Failure::usage(format!("{shown:?} is in the future, since it is {} now", date(now)))
             .hint("A time is in UTC unless it has an offset, as in 2026-03-01T10:00+01:00"));
@@ -39,7 +39,7 @@ pub(super) fn parse(text: &str, now: WallTime) -> Result<Selector, Failure> {
     Ok(Selector::At(time))
 }
 
-/// Whether the backups have to be listed. That may be slow, so a copy is restored without it.
+/// Whether the backups must be listed. Listing can be slow, so it is skipped when restoring a copy.
 pub(super) fn may_mean_backup(selector: &Selector) -> bool {
     match selector {
         Selector::Latest | Selector::At(_) | Selector::NewestGood => true,
@@ -53,7 +53,7 @@ fn is_id_of_copy(word: &str) -> bool {
     node.parse::<u64>().is_ok() && u64::from_str_radix(time, 16).is_ok()
 }
 
-/// Adds what people leave out of a date and time: the seconds, and the offset of UTC.
+/// Adds the parts of a date and time that users omit: the seconds and the UTC offset.
 fn to_rfc_3339(text: &str) -> String {
     let text = text.strip_suffix("utc").unwrap_or(text).trim_end().to_ascii_uppercase();
     let Some((day, clock)) = text.split_once(['T', ' ']) else { return text };
@@ -64,12 +64,12 @@ fn to_rfc_3339(text: &str) -> String {
     format!("{day}T{time}{seconds}{offset}")
 }
 
-/// Writes an age in words, such as `1 hour 30 minutes ago`, as `1h30m`.
+/// Converts an age in words, such as `1 hour 30 minutes ago`, to `1h30m`.
 fn to_short_age(text: &str) -> String {
     let mut short = String::new();
     for word in text.strip_suffix(" ago").unwrap_or(text).split_whitespace() {
         let (number, unit) = word.split_at(word.bytes().take_while(u8::is_ascii_digit).count());
-        // Two numbers in a row must not become one, and the space makes the result invalid.
+        // Do not merge two consecutive numbers. The space makes the result invalid instead.
         if !number.is_empty() && short.ends_with(|letter: char| letter.is_ascii_digit()) {
             short.push(' ');
         }
@@ -87,7 +87,7 @@ fn to_short_age(text: &str) -> String {
     short
 }
 
-/// A date and time in UTC. It is rounded up to a second, so that `--at` with this text finds the moment.
+/// Formats a date and time in UTC. Rounds up to a second, so that passing the text to `--at` finds the restore point.
 pub(super) fn date(time: WallTime) -> String {
     let seconds = i64::try_from(time.0.div_ceil(1_000)).unwrap_or(i64::MAX);
     let Ok(time) = OffsetDateTime::from_unix_timestamp(seconds) else { return "an impossible time".to_owned() };

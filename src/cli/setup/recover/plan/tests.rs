@@ -1,4 +1,4 @@
-//! Tests of what a loss calls for.
+//! Tests for recovery plans.
 
 use data_encoding::HEXLOWER;
 use serde_json::json;
@@ -18,7 +18,8 @@ fn recovery(named: &[&str], vacant: &[&str]) -> RecoveryPlan {
     }
 }
 
-/// `a` is the running node a on the host a, `x:b:7` is the node b with the number 7 on x, and `x:` is empty.
+/// Parses a host: `a` is the running node a on host a, `x:b:7` is node b with ID 7 on host x, and `x:` is an empty
+/// host.
 fn host(word: &str) -> InspectedHost {
     let parts: Vec<&str> = word.split(':').collect();
     let name = *parts.get(1).unwrap_or(&parts[0]);
@@ -90,7 +91,7 @@ fn only_the_named_hosts_are_given_up_and_the_rest_decides_the_way() {
 fn a_new_host_that_would_clash_with_another_node_is_refused() {
     let machine = "RELAY_EXISTS: Set another domain.host";
     let taken = "ADDRESS_TAKEN: --off c=root@c";
-    // The address of a, which has no `domain.host`, is a:9443. Each new host has a name and a configuration.
+    // Node a has no `domain.host`, and its address is a:9443. Each new host has a name and a configuration.
     for (named, hosts, expected) in [
         ("b=x", &[("x", "")][..], ""),
         ("b=b", &[("b", "domain.host = 'b'")], ""),
@@ -101,7 +102,7 @@ fn a_new_host_that_would_clash_with_another_node_is_refused() {
         ("b=x", &[("x", "relay.advertised = 'A:9443'")], "ADDRESS_TAKEN: --advertise root@x=ADDRESS"),
         ("b=x", &[("x", "relay.advertised = 'a:7000'")], "RELAY_EXISTS: --advertise root@x=ADDRESS"),
         ("b=x", &[("x", "relay.advertised = 'c:7000'")], ""),
-        // The record of a lost node keeps its address, with or without a new host.
+        // A lost node's record keeps its address, whether or not the node gets a new host.
         ("b=c c", &[("c", "")], taken),
         ("b=c c=b", &[("c", ""), ("b", "")], taken),
     ] {
