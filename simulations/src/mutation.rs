@@ -1,89 +1,89 @@
-//! Mutations: defects in the code, turned on at run time to prove that the checks find them. A release build has them
-//! only with the feature `mutations`.
+//! Mutations: deliberate bugs that are enabled at run time to prove that the checks detect them. A release build
+//! includes them only with the `mutations` feature.
 
 use clap::ValueEnum;
 use serde::{Deserialize, Serialize};
 
-/// A defect in the code.
+/// A deliberate bug.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ValueEnum)]
 #[serde(rename_all = "kebab-case")]
 pub enum Mutation {
-    /// The late goodbye of an old session removes the registrations of the new one.
+    /// A delayed goodbye from an old session removes the new session's registrations.
     OldGoodbye,
     /// A vote is acknowledged before it is on disk.
     UnsyncedVote,
-    /// After a silence, new packets are sent before the lost ones are sent again.
+    /// After an outage, new packets are sent before the lost packets are retransmitted.
     RingLast,
-    /// Two records of a lane are sealed with one nonce.
+    /// Two records of a lane are sealed with the same nonce.
     NonceTwice,
-    /// The end of a lane's connection is taken for the end of its flow.
+    /// The end of a lane's connection is mistaken for the end of its flow.
     UnsealedEnd,
-    /// A record is acknowledged before the application has it.
+    /// A record is acknowledged before it is delivered to the application.
     EarlyAck,
-    /// A rollout replaces the next replica whether or not enough others serve.
+    /// A rollout replaces the next replica even if too few other replicas are serving.
     HastyRollout,
     /// The leader never notices that an update is complete.
     EndlessRollout,
-    /// A rollback returns to the previous revision, proven or not.
+    /// A rollback returns to the previous revision even if it is not proven.
     BlindRollback,
     /// The new revision of a workload in strict mode starts without a lease.
     UnleasedUpdate,
-    /// A detached flow forgets what its application has not taken yet.
+    /// A detached flow drops the data that its application has not read yet.
     PendingDropped,
-    /// A detached flow is attached without a comparison of its ends' counters.
+    /// A detached flow is reattached without comparing the counters of its two ends.
     CountersIgnored,
-    /// An end of file does not reach the application of a flow that was detached.
+    /// EOF is not delivered to the application of a flow that was detached.
     EndLost,
-    /// Replicas are placed by their number, whatever the size of their hosts.
+    /// Replicas are placed by count, ignoring the capacity of the hosts.
     CapacityIgnored,
-    /// A spare steps in for a replica that another one has replaced already.
+    /// A spare replaces a replica that another spare has already replaced.
     StandInOverlooked,
-    /// A leader waits for ever for the order of a certificate that the leader before it has begun.
+    /// A leader waits forever for a certificate order that the previous leader started.
     EndlessOrder,
-    /// A leader ends that order at once, while the other node may still run it.
+    /// A leader aborts the previous leader's certificate order immediately, although that node may still be running it.
     HastyOrder,
-    /// A replica's node admits only the first request of a connection, and lets the others pass.
+    /// A replica's node checks only the first request of a connection for admission, and lets later requests through.
     UnguardedReuse,
-    /// Any request is sent again after a reused connection has failed it.
+    /// Every kind of request is retried after it failed on a reused connection.
     ResentWrite,
-    /// The last pass of a copy reads while the program runs.
+    /// The last pass of a copy reads the files without freezing the program.
     NoFreeze,
-    /// It freezes the program once for each root.
+    /// A copy freezes the program separately for each root.
     FreezePerRoot,
     /// Files are hashed without `fdatasync`.
     NoDataSync,
-    /// No first freeze ends the writes that are under way.
+    /// A copy skips the first freeze, which lets in-flight writes finish.
     NoFirstFreeze,
-    /// A file's stamp counts however young it is.
+    /// A file's stamp is trusted no matter how recent it is.
     YoungStampTrusted,
-    /// A copy counts although its freeze was broken.
+    /// A copy is accepted although its freeze ended early.
     EarlyThawIgnored,
     /// A standby acknowledges a copy before it is on its disk.
     UnsyncedJournal,
-    /// A standby takes a copy of a term that it has refused.
+    /// A standby accepts a copy from a term that it has rejected.
     OldTermAccepted,
-    /// An owner that returns with an empty disk starts on it.
+    /// An owner that returns with an empty disk starts the workload on that disk.
     LostDataForgotten,
-    /// A node that runs late gives its peers no longer than usual.
+    /// A node that is running late does not extend its peers' timeouts.
     LatenessIgnored,
-    /// The verdict on a workload counts voters that would be lost, and so promises too much.
+    /// The survival forecast counts voters that would be lost, so it is too optimistic.
     LostVotersCounted,
-    /// The verdict takes a majority for too few, and so warns of losses that do no harm.
+    /// The survival forecast treats a majority as insufficient, so it warns about harmless losses.
     EveryVoterNeeded,
     /// A standby keeps no earlier copy, not even the last one before a deletion.
     NothingKept,
-    /// A standby lists earlier copies, and does not save the blocks that it overwrites.
+    /// A standby lists earlier copies, but does not save the blocks that it overwrites.
     BlocksNotSaved,
-    /// A standby refuses an owner that was set back only until that owner's counter has caught up.
+    /// A standby rejects an owner whose disk was rolled back only until that owner's counter has caught up.
     SetBackUnnoticed,
 }
 
 impl Mutation {
-    /// Whether this build has mutations.
+    /// Whether this build includes mutations.
     pub const POSSIBLE: bool = postroad_core::planted::POSSIBLE;
 }
 
-/// Turns a mutation on for this thread, which is one world, and all others off.
+/// Enables a mutation and disables all others on the current thread, which runs one simulation.
 pub fn apply(mutation: Option<Mutation>) {
     use postroad_cluster::mutation::{OrderFault, RolloutFault, VerdictFault};
     use postroad_copier::mutation::CopyFault;

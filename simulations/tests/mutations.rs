@@ -1,5 +1,5 @@
-//! The checks find what they are for: each mutation is found by the check that exists for it, and all but one within 200
-//! seeds.
+//! Mutation tests for the simulation's checks. Each mutation must be detected by the check that is meant for it, and
+//! all but one within 200 seeds.
 
 use std::io::Write;
 
@@ -16,10 +16,11 @@ use postroad_simulations::{
 
 const SEEDS: u64 = 200;
 
-/// Each takes three worlds, and so these take about as long as a sweep of 30 seeds.
+/// Each seed needs three simulation runs, so these take about as long as a sweep of 30 seeds.
 const OUTAGE_SEEDS: u64 = 10;
 
-/// The first of these seeds in which one of the checks `by` finds a mutation. In earlier ones it may upset other checks.
+/// Returns the first seed in this range for which one of the checks in `by` detects the mutation. With earlier seeds,
+/// the mutation may trip other checks.
 fn search(mutation: Mutation, first: u64, count: u64, by: &[&str]) -> Option<u64> {
     let mut found = None;
     sweep(first, count, Some(mutation), |report| {
@@ -31,7 +32,7 @@ fn search(mutation: Mutation, first: u64, count: u64, by: &[&str]) -> Option<u64
     found
 }
 
-/// Tries the seed that is known to find the mutation first. Any change of the code may give that seed another world.
+/// Asserts that the mutation is detected, trying the `known` seed first. Any code change may alter what that seed does.
 #[track_caller]
 fn assert_found(mutation: Mutation, known: u64, by: &[&str]) {
     if search(mutation, known, 1, by).is_none() {
@@ -40,7 +41,7 @@ fn assert_found(mutation: Mutation, known: u64, by: &[&str]) {
     }
 }
 
-/// The same among the seeds that have rollouts, and without the flows, which cost most of a world's time.
+/// Like [`assert_found`], for seeds with rollouts. Flows are left out, because they account for most of the run time.
 #[track_caller]
 fn assert_found_in_rollouts(mutation: Mutation, known: u64, by: &str) {
     let finds = |seed: &u64| {
@@ -53,7 +54,7 @@ fn assert_found_in_rollouts(mutation: Mutation, known: u64, by: &str) {
     }
 }
 
-/// The same among the seeds that order certificates.
+/// Like [`assert_found`], for seeds that order certificates.
 #[track_caller]
 fn assert_found_in_orders(mutation: Mutation, known: u64, by: &str) {
     let finds = |seed: &u64| {
@@ -66,7 +67,7 @@ fn assert_found_in_orders(mutation: Mutation, known: u64, by: &str) {
     }
 }
 
-/// The same among the fleets whose verdicts are compared with a loss.
+/// Like [`assert_found`], for clusters whose survival forecasts are compared with an actual loss.
 #[track_caller]
 fn assert_found_in_verdicts(mutation: Mutation, known: u64, kind: FaultKind) {
     let report = first_failure(known, 1, Some(mutation)).or_else(|| first_failure(1, SEEDS, Some(mutation)));
@@ -163,7 +164,7 @@ fn a_placement_that_ignores_capacity_is_found() {
     assert_found_in_rollouts(Mutation::CapacityIgnored, 10, "room");
 }
 
-/// A world with three workloads, in which two control nodes lose power.
+/// A scenario with three workloads, in which two control nodes lose power.
 fn outage(seed: u64, controls: [usize; 2]) -> Scenario {
     let mut scenario = Scenario { flows: 0, ..Scenario::without_faults(seed, 90) };
     for workload in [Kind::Strict, Kind::Available, Kind::Surging] {
@@ -176,9 +177,9 @@ fn outage(seed: u64, controls: [usize; 2]) -> Scenario {
     scenario
 }
 
-// It shows only if an outage takes one replica, and leaves both spares and most voters. Of the 200 seeds fewer than ten have
-// an outage, too few to rely on. Any change of the code may put the spares on other nodes, so several worlds are tried, each
-// with every pair of control nodes.
+// This mutation shows only if an outage takes down one replica and leaves both spares and most voters running. Fewer
+// than ten of the 200 seeds have an outage, which is too few to rely on. Any code change may move the spares to other
+// nodes, so the test tries several seeds, each with every pair of control nodes.
 #[test]
 fn a_second_stand_in_for_one_replica_is_found() {
     let is_found = |scenario: &Scenario| {
@@ -191,7 +192,8 @@ fn a_second_stand_in_for_one_replica_is_found() {
     assert!(report.is_good(), "without the defect: {report}");
 }
 
-/// The same in a world whose only fault is an accident with its data. That world must be good without the mutation.
+/// Asserts that the mutation is detected in a scenario whose only fault is an accident with the data. The scenario must
+/// pass without the mutation.
 #[track_caller]
 fn assert_found_after(accident: Accident, mutation: Mutation, by: &str) {
     let faults = vec![ScheduledFault { at_ms: 15_000, fault: Fault::Data(DataEvent::Accident(accident)) }];

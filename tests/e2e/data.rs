@@ -1,4 +1,4 @@
-//! Workloads with data, on real nodes and real files.
+//! Tests workloads with data on real nodes and real files.
 
 mod backups;
 mod commands;

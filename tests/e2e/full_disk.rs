@@ -1,4 +1,4 @@
-//! Moves to a node whose own directory is on a disk that has filled.
+//! Tests moves to a node whose data directory is on a full disk.
 
 use std::fs;
 
@@ -14,7 +14,7 @@ const PAR: usize = 2;
 const PLACES: &str = "--on fra-1 --on par-1 --prove-after 1";
 const SLEEPER: &str = "#!/bin/sh\nexec sleep 600\n";
 
-/// Three hosts, of which par-1 has a small disk for its node.
+/// Three hosts. The node directory of par-1 is on a small disk.
 fn fleet() -> Option<DataHosts> {
     let mut fleet = DataHosts::without_nodes(NAMES.len())?;
     let directory = small_disk(&fleet);
@@ -27,10 +27,10 @@ fn small_disk(fleet: &DataHosts) -> String {
     fleet.hosts().path(&format!("data-{PAR}")).display().to_string()
 }
 
-/// Fills the disk, and waits until the cluster knows.
+/// Fills the disk, and waits until the cluster has noticed.
 fn fill_disk(fleet: &DataHosts) {
     fleet.bed.engine(PAR).run(&format!("cat /dev/zero >{}/ballast || true", small_disk(fleet)));
-    // The store can go on within the pages that it has, so the node gets more and more to keep.
+    // The store can keep working within its allocated pages, so keep giving the node more to store.
     let mut port = 5_000;
     fleet.bed.eventually("par-1 cannot write", || {
         port += 1;

@@ -1,4 +1,4 @@
-//! `postroad update` on real nodes, as an operator uses it.
+//! Tests `postroad update` on real nodes, as an operator uses it.
 
 use std::{
     env::consts::ARCH,
@@ -33,7 +33,7 @@ fn column<'a>(nodes: &'a Value, key: &str) -> Vec<&'a str> {
     nodes.as_array().unwrap().iter().map(|node| node[key].as_str().unwrap()).collect()
 }
 
-/// What a command prints for people.
+/// Returns a command's human-readable output.
 fn printed(hosts: &Hosts, host: usize, line: &str) -> String {
     let output = hosts.command(host, &line.split(' ').collect::<Vec<_>>()).output().unwrap();
     let text = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
@@ -87,11 +87,12 @@ fn the_command_follows_an_update_through_its_own_node_and_a_connection_stays_ope
     println!("{}", printed(&hosts, CONTROL, "update status"));
     assert!(printed(&hosts, CONTROL, &format!("update start {archive}")).contains("runs 0.5.1 already"));
 
-    // The host's own program is older now. It must neither refuse a key of the new release nor hide its own age.
+    // The host's binary is now older than the node's. It must not reject the new release's configuration keys without
+    // saying that it is outdated, and the node must still start with them.
     hosts.configure(WEB, &format!("{}[of_a_later_release]\nkey = 1\n", key.configuration()));
     assert!(hosts.say(WEB, "config show").failed(1, "CONFIG_INVALID").contains("an update has installed 0.5.1"));
     hosts.signal(WEB, Signal::KILL);
-    // A release that dies before it can log is reported, and tried again.
+    // A release that dies before it can log is reported and retried.
     fs::remove_file(&newer_config).unwrap();
     let errors = fs::File::create(hosts.path("errors")).unwrap();
     hosts.nodes[WEB] = Some(hosts.command(WEB, &["node"]).stderr(errors).spawn().unwrap());
@@ -108,12 +109,12 @@ fn the_command_follows_an_update_through_its_own_node_and_a_connection_stays_ope
         (format!("/proc/{}/exe", hosts.supervisor(WEB)), fs::canonicalize(paths::program()).unwrap());
     eventually("the supervisor runs the release too", || fs::read_link(&supervisor).unwrap() != own);
 
-    // Root runs no program from another user's directory. If this one ran, it would refuse its file first.
+    // Root never runs a binary from another user's directory. If this binary ran, it would reject its file first.
     if rustix::process::geteuid().is_root() {
         hosts.signal(WEB, Signal::KILL);
         fs::write(&newer_config, "[half edited").unwrap();
         chown(hosts.path("data-1"), Some(NOBODY), None).unwrap();
-        // Below a directory that is not root's alone, root does not act as the owner.
+        // Root does not act as the owner below a directory that root does not exclusively control.
         chown(hosts.path(""), Some(NOBODY), None).unwrap();
         hosts.say(WEB, "node").failed(3, "DATA_OTHER_OWNER");
     }

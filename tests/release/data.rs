@@ -1,4 +1,5 @@
-//! Copies, moves, promotions and restores of real databases under writes, on real engines and on disks that lose power.
+//! Tests copies, moves, promotions and restores of real databases under write load, on real container engines and on
+//! disks that lose power.
 //!
 //! `POSTROAD_DATA_ROUNDS=3` checks fewer copies than the usual 20.
 

@@ -1,4 +1,4 @@
-//! Images on real engines: pins, transfers between hosts, and clean-up.
+//! Tests images on real container engines: pinning, transfers between hosts, and cleanup.
 
 mod host;
 mod registry;
@@ -21,7 +21,7 @@ use self::host::{Host, Source};
 const LAYER_BYTES: usize = 2 << 20;
 const NEW_LAYER_BYTES: usize = 100_000;
 
-/// What a transfer may cost besides its layers: the manifest, the configuration, and the padding of archives.
+/// The allowed overhead of a transfer beyond its layers: the manifest, the configuration, and archive padding.
 const OVERHEAD_BYTES: usize = 10_000;
 
 /// Two hosts with this machine's Docker, one with Podman, and one with a newer Docker and its containerd image store.
@@ -52,7 +52,7 @@ fn a_version_costs_its_new_layers(hosts: &[Host<'_>]) {
         base.renamed(&format!("web:{version}")).noise(version, NEW_LAYER_BYTES).layer(&[("/www/index.html", page)])
     };
     let (first, second) = (hosts[0].build(&base), hosts[0].build(&next(2, "two")));
-    // Each host passes on what it has received.
+    // Each host forwards the image that it received.
     for pair in hosts.windows(2) {
         let (from, to) = (&pair[0], &pair[1]);
         assert_eq!(to.ensure(&first, None).unwrap_err().kind, EngineErrorKind::Missing);
@@ -77,7 +77,7 @@ fn a_version_costs_its_new_layers(hosts: &[Host<'_>]) {
         to.engine.api("DELETE", &format!("/containers/{container}"), &Value::Null);
         assert!(!to.listing().iter().any(|name| name.contains("/arriving/")), "{:?}", to.listing());
     }
-    // The first host has its layers from the operator.
+    // The first host got its layers from the operator.
     let last = hosts.last().unwrap();
     let third = last.build(&next(3, "three"));
     let change = hosts[0].get(&third, last);
@@ -98,7 +98,7 @@ fn every_engine_pins_an_image_alike(hosts: &[Host<'_>]) {
         host.engine.run(&format!("docker rmi {}", local_name(&pinned)));
         assert_eq!(host.ensure(&pinned, None), Ok(0), "a lost tag is set again on host {}", host.number);
     }
-    // An adopted container may run an image whose name has moved on.
+    // An adopted container may run an image whose tag now points to another image.
     let (host, id) = (&hosts[0], hosts[0].id(&pinned));
     assert_ne!(host.build(&image.script("true")).digest, pinned.digest);
     assert_ne!(host.find("same:1"), hosts[1].find("same:1"));
@@ -146,7 +146,7 @@ fn only_our_own_is_cleaned_up(bed: &EngineBed, from: &Host<'_>, host: &Host<'_>)
         host.get(&pinned, from);
         pinned
     });
-    // The operator's own image has lost its name to a newer build, so that only the node's tag is left.
+    // A newer build has taken the tag of the operator's image, so only the node's tag is left.
     let built = host.build(&image("built"));
     host.engine.load(&image("built").script("true"));
     let container = host.engine.run(&format!(
@@ -167,7 +167,7 @@ fn only_our_own_is_cleaned_up(bed: &EngineBed, from: &Host<'_>, host: &Host<'_>)
     let restarted = Host::new(bed, host.number);
     restarted.clean_up(&[&kept]);
     assert_eq!((images(), tags()), ([true, false, true, true, true], [true, false, true, false, false]), "{on_host}");
-    // The containerd store derives a name by digest from whichever tag is left.
+    // The containerd store derives a digest reference from whichever tag is left.
     let added: Vec<String> = host.listing().difference(&before).filter(|name| !name.contains('@')).cloned().collect();
     assert!(added.is_empty(), "{added:?} {on_host}");
     host.engine.api("DELETE", &format!("/containers/{container}"), &Value::Null);
@@ -213,7 +213,7 @@ fn an_image_built_on_one_host_reaches_the_standbys_and_leaves_with_its_workload(
 
     bed.hosts.say(0, "workload stop web").done();
     bed.hosts.say(0, "workload remove web --yes").done();
-    // A host keeps for an hour what it has pinned itself.
+    // A host keeps the images that it pinned itself for an hour.
     bed.eventually("what the hosts have received is gone", || {
         hosts[0].listing().is_empty() && hosts.iter().all(|host| pinned(host) <= 1)
     });
@@ -229,7 +229,7 @@ fn a_rollback_to_an_image_that_was_pruned_everywhere_fails_at_once_with_that_rea
     let flags = "--on fra-1 --on par-1 --replicas 2 --port 80 --prove-after 0";
     bed.hosts.say(0, &format!("workload add web --image old:1 {flags}")).done();
     bed.hosts.say(0, "workload set web --image new:1").done();
-    // A prune spares the image until the old containers are gone.
+    // A prune keeps the image until the old containers are gone.
     bed.eventually("no host has the first version", || {
         bed.each(|engine| drop(engine.run("docker image prune --all --force")));
         !hosts.iter().flat_map(Host::listing).any(|name| name.contains("old:"))

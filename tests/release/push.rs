@@ -1,4 +1,4 @@
-//! Deploys from a machine that runs no node: its images, its files, and the nodes that the command chooses.
+//! Tests deploying from a machine without a node: its images, its files, and the nodes that the command chooses.
 
 use std::{env, fs, process::Command};
 
@@ -20,13 +20,13 @@ use postroad_test_support::{
 };
 use serde_json::{Value, json};
 
-/// What a push may cost besides its new layers.
+/// The allowed overhead of a push beyond its new layers.
 const OVERHEAD_BYTES: u64 = 20_000;
 
-/// A registry on the hosts' own loopback, where nothing listens. So no test asks one outside.
+/// A registry address on the hosts' loopback where nothing listens, so that no test contacts an external registry.
 const NOWHERE: &str = "127.0.0.1:1";
 
-/// The control node has no engine. The two other hosts have one, and an ingress.
+/// The control node has no engine. The other two hosts have an engine and an ingress.
 pub(crate) struct FleetWithLaptop {
     pub(crate) bed: EngineBed,
     laptop: EngineBed,
@@ -46,7 +46,7 @@ impl FleetWithLaptop {
         }
         bed.start_fleet();
         let laptop = EngineBed::with(&[laptop])?;
-        // Real ssh has tests of its own. This one runs the remote command on the control node.
+        // Real SSH is tested separately. This fake runs the remote command on the control node.
         let ssh = format!(
             "#!/bin/bash\nfor word; do [ \"$word\" != -G ] || exec echo hostname ams-1; done\nexec {} sh -c \"$word\"\n",
             bed.engine(0).path("enter").display()
@@ -83,7 +83,7 @@ impl FleetWithLaptop {
         self.run(&mut self.command(line))
     }
 
-    /// Waits until both ingresses answer with this text.
+    /// Waits until both ingresses respond with this text.
     fn serves(&self, path: &str, text: &str) {
         let get = format!("curl -sf --noproxy '*' -H 'Host: shop.test' http://127.0.0.1{path}");
         for host in 1..3 {
@@ -130,7 +130,7 @@ fn a_push_sends_only_missing_layers_and_changes_no_name_on_a_host() {
     assert!(refusal.contains("need Docker on this machine"), "{refusal}");
     fleet.serves("/", "two");
 
-    // A containerd store has this layer with another compression, and must still pass the image on.
+    // A containerd store holds this layer with a different compression, and must still forward the image.
     let root = fleet.local().path("root.tar").display().to_string();
     fleet.local().load(&Image::web("web:5", "five"));
     fleet.local().run(&format!(
@@ -152,7 +152,7 @@ fn a_false_manifest_gets_no_say_in_what_an_image_of_the_host_means() {
     let engine = fleet.bed.engine(1);
     engine.load(&Image::web("web:1", "one"));
     let id = engine.run("docker image inspect --format {{.Id}} web:1");
-    // It names the configuration of the host's image, and none of its layers.
+    // This manifest references the configuration of the host's image, but none of its layers.
     let manifest = format!(
         r#"{{"schemaVersion":2,"mediaType":"application/vnd.docker.distribution.manifest.v2+json","config":{{"mediaType":"application/vnd.docker.container.image.v1+json","digest":"{id}","size":1}},"layers":[]}}"#
     );
@@ -164,7 +164,7 @@ fn a_false_manifest_gets_no_say_in_what_an_image_of_the_host_means() {
     let end = postroad_client::runtime().unwrap().block_on(async {
         let mut host = client.upgrade(&request, CommandStart::PROTOCOL).await.unwrap();
         let answer = [&[0][..], &(manifest.len() as u64).to_be_bytes(), manifest.as_bytes()].concat();
-        // One stored block of deflate.
+        // A single stored (uncompressed) deflate block.
         let length = answer.len() as u16;
         let packed = [&[1][..], &length.to_le_bytes(), &(!length).to_le_bytes(), &answer].concat();
         Frame::Input(packed.into()).write(&mut host).await.unwrap();
@@ -201,14 +201,14 @@ fn a_project_is_built_and_stays_with_its_data_and_no_path_of_the_laptop_is_used(
            echo '{"proxies":{"default":{"httpProxy":"http://127.0.0.1:1"}}}' >../client/config.json"#,
     );
     fs::write(local.path("shop/compose.yaml"), PROJECT).unwrap();
-    // An earlier choice of an authority stays, even one that was turned off.
+    // A previously chosen CA is kept, even if it was disabled.
     fleet.bed.hosts.say(0, &format!("certificate enable https://{NOWHERE}/directory --agree-terms")).done();
     fleet.bed.hosts.say(0, "certificate disable").done();
 
     let add = "add shop --compose shop/compose.yaml --port 80 --prove-after 0 --url http://shop.test \
                --url https://secure.test --yes";
     assert!(fleet.say(add).failed(1, "IMAGE_NOT_PINNED").contains("add --build"));
-    // The hosts share this machine's files, so only a path that exists nowhere is one that they lack.
+    // The hosts share this machine's files, so a path is missing on them only if it does not exist anywhere.
     let mut at_home = fleet.command(&format!("{add} --build"));
     let refusal = fleet.run(at_home.env("DATA", "~/elsewhere")).failed(3, "AVAILABILITY_HAS_MOUNTS");
     assert!(refusal.contains("a path of this machine") && !local.path("elsewhere").exists(), "{refusal}");
@@ -226,7 +226,7 @@ fn a_project_is_built_and_stays_with_its_data_and_no_path_of_the_laptop_is_used(
     let replica = engine.run("docker ps -q --filter label=postroad.workload=shop");
     assert!(!engine.run(&format!("docker exec {replica} sh -c 'echo live >/www/data/row; env'")).contains("proxy"));
 
-    // A file without nodes keeps the node, and without a flag the image.
+    // A file that lists no nodes keeps the node. Without a flag, it also keeps the image.
     let file = "[workload]\nname = \"shop\"\ncompose = \"compose.yaml\"\nport = 80\nprove_after_seconds = 0\n\
                 url = [\"http://shop.test\"]\n";
     fs::write(local.path("shop/shop.toml"), file).unwrap();
@@ -238,7 +238,7 @@ fn a_project_is_built_and_stays_with_its_data_and_no_path_of_the_laptop_is_used(
     fleet.serves("/", "two");
     assert!(fleet.say("apply shop/shop.toml").exit == 0, "nothing changes, so nothing is asked");
 
-    // A workload that is added again returns to its data.
+    // A workload that is added again gets its data back.
     fleet.say("stop shop").done();
     fleet.say("remove shop --yes").done();
     let said = fleet.say(&format!("{add} --push"));

@@ -1,4 +1,5 @@
-//! From empty servers to a site, from a laptop that runs no node: with a real sshd, systemd and Docker, and Pebble.
+//! Tests going from empty servers to a running site, from a laptop without a node. Uses real sshd, systemd and Docker,
+//! and Pebble as the CA.
 
 mod deploy_key;
 mod django;
@@ -72,7 +73,7 @@ fn one_server_grows_to_three_without_a_restart_of_its_workload() {
     assert_eq!(datacenter.run("ams-1", containers), before);
     until_served(&datacenter, None, "version 1");
 
-    // The new servers have votes, and the context has them: a change is made without the first one.
+    // The new servers are voters and are in the context, so a change succeeds without the first server.
     datacenter.control(&["off", "ams-1"]);
     datacenter.until(LAPTOP, "echo hush | postroad secret set token", |_| true);
 }
@@ -87,12 +88,12 @@ fn a_server_sets_itself_up_and_another() {
         let nodes = list["nodes"].as_array().unwrap();
         nodes.len() == 2 && nodes.iter().all(|node| node["alive"] == true)
     });
-    // Its own name leads to the loopback there, which the other server could not use.
+    // On that server, its own name resolves to loopback, which the other server could not use.
     let address = format!("{}:9443", datacenter.control(&["address", "ams-1"]));
     assert!(list["nodes"].as_array().unwrap().iter().any(|node| node["advertised"] == address), "{list}");
 }
 
-/// Runs a command on a terminal, and types these passwords, for each of which it has to ask. Returns the screen.
+/// Runs a command on a terminal, and types these passwords. The command must prompt for each. Returns the screen.
 #[track_caller]
 fn run_with_passwords(datacenter: &Datacenter, command: &str, passwords: &[&str]) -> String {
     const PROMPT: &str = "Password of careful for sudo on ";
@@ -138,7 +139,7 @@ fn a_login_may_need_a_password_for_sudo_or_a_slow_jump_host() {
     let slow = "Host ams-1\nProxyCommand sh -c \"sleep 7; exec ssh -W %h:%p root@fra-1\"";
     datacenter.run(LAPTOP, &format!("echo '{slow}\nHost dead\nProxyCommand sleep 600' >.ssh/config"));
     datacenter.run(LAPTOP, &format!("postroad setup harbour root@ams-1 root@fra-1 {UNATTENDED}"));
-    // Another user gets a connection of its own.
+    // A different user gets a separate connection.
     let listed = datacenter.attempt(LAPTOP, "postroad --context dead,admin@ams-1 node list");
     let said = listed.said();
     assert!(listed.exit == Some(0) && said.contains("dead did not answer before admin@ams-1"), "{said}");

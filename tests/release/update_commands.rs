@@ -1,4 +1,4 @@
-//! The commands of `update` on real nodes: bad releases, and the ways to stop an update or to undo it.
+//! Tests the `update` commands on real nodes: bad releases, and stopping or rolling back an update.
 
 mod crashes;
 
@@ -23,13 +23,14 @@ use rustix::process::Signal;
 const CONTROL: usize = 0;
 const WEB: usize = 1;
 
-/// The version to which the tests of updates lead.
+/// The version that these tests update to.
 const NEXT: &str = "0.5.1";
 
-/// The space of the small disk beyond what a release must leave free.
+/// The space on the small disk beyond what a release must leave free.
 const SPARE_BYTES: u64 = 4 << 20;
 
-/// Starts the plain node with a small disk for its releases, which only the node sees. Returns where that is from here.
+/// Starts the plain node with its releases on a small disk that only the node sees. Returns the test's path to that
+/// disk.
 fn start_with_small_disk(hosts: &mut Hosts) -> PathBuf {
     let (releases, wrapper) = (hosts.path(&format!("data-{WEB}/releases")), hosts.path("with-small-disk"));
     let (bytes, shown) = (RELEASE_FREE_BYTES_MIN + SPARE_BYTES, releases.display());
@@ -45,7 +46,7 @@ fn start_with_small_disk(hosts: &mut Hosts) -> PathBuf {
     format!("/proc/{}/root{shown}", hosts.nodes[WEB].as_ref().unwrap().id()).into()
 }
 
-/// A control node that runs and a plain node that has joined, with the key that both trust.
+/// Returns a running control node and a joined plain node, and the key that both trust.
 fn cluster() -> (Hosts, Key) {
     let mut hosts = Hosts::new(2);
     let key = Key::generate(&hosts.path(""));
@@ -80,13 +81,13 @@ fn a_bad_release_stops_at_the_first_node_and_the_hint_leads_on() {
     let start =
         |archive: &Path| hosts.say(CONTROL, &format!("update start {} --observe 0s --wait 120s", archive.display()));
 
-    // Zeros would shrink to one part. Bytes after the end of a program do it no harm.
+    // Zeros would compress to a single part. Trailing bytes do not affect a binary.
     let program = small_program(&directory, NEXT);
     let noise = Command::new("head").args(["-c", &(2 * ARCHIVE_PART_BYTES).to_string(), "/dev/urandom"]).output();
     fs::write(&program, [fs::read(&program).unwrap(), noise.unwrap().stdout].concat()).unwrap();
     let good = || key.pack(&directory, NEXT, ARCH, &program);
 
-    // These reach no node but the one that the command runs on.
+    // These archives reach only the node that the command runs on.
     start(&stranger.pack(&directory, NEXT, ARCH, &program)).failed(3, "RELEASE_KEY_UNKNOWN");
     let archive = good();
     fs::write(archive.with_added_extension("minisig"), key.sign(&program)).unwrap();

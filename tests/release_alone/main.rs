@@ -1,4 +1,4 @@
-//! The release tests that need the machine alone, since they assert short durations or keep all processors busy.
+//! The release tests that need an idle machine, because they assert short durations or keep all CPU cores busy.
 //! `.ci/run release` runs them with `--test-threads 1`.
 
 mod behind;

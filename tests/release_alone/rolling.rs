@@ -1,4 +1,4 @@
-//! A fleet of an earlier release is upgraded node by node, while it serves and is changed.
+//! Upgrades a cluster from an earlier release node by node, while it serves traffic and accepts changes.
 
 use std::process::Stdio;
 
@@ -15,7 +15,7 @@ use crate::fleet::{CONTROLS, DB, NAMES, UpgradedFleet, WEB};
 
 const RAISE: &str = "node raise-level --yes";
 
-/// Changes the release of a node. A connection stays open unless the node is one of its ends.
+/// Changes a node's release. A connection stays open unless the node is one of its endpoints.
 fn change_release(fleet: &mut UpgradedFleet, host: usize, release: Release) {
     let mut flow = Flow::open(fleet.link);
     switch(&mut fleet.hosts, host, release);
@@ -23,7 +23,7 @@ fn change_release(fleet: &mut UpgradedFleet, host: usize, release: Release) {
     fleet.assert_serves();
 }
 
-/// Upgrades the control nodes. Meanwhile each release leads, and takes the changes that the other one forwards.
+/// Upgrades the control nodes. Along the way, each release leads, and accepts changes that the other release forwards.
 fn upgrade_controls(fleet: &mut UpgradedFleet) {
     change_release(fleet, 0, Release::This);
     for (leader, follower) in [(1, 0), (0, 1)] {
@@ -39,7 +39,7 @@ fn highest_level(list: &Value) -> Option<u64> {
     list["nodes"].as_array()?.iter().filter_map(|node| node["level"].as_u64()).max()
 }
 
-/// `node list` shows which nodes are behind, and the level does not rise without them.
+/// Asserts that `node list` shows which nodes are outdated, and that the level does not rise without them.
 #[track_caller]
 fn assert_behind(fleet: &UpgradedFleet, control: usize, behind: &[usize]) {
     let list = fleet.hosts.until(control, "node list", |list| {
@@ -55,7 +55,7 @@ fn assert_behind(fleet: &UpgradedFleet, control: usize, behind: &[usize]) {
     }
 }
 
-/// A node of the upgraded fleet goes back, works there, and is upgraded again.
+/// Rolls back one node of the upgraded cluster, checks that it works, and upgrades it again.
 fn go_back(fleet: &mut UpgradedFleet, host: usize) {
     assert_behind(fleet, 2, &[]);
     change_release(fleet, host, Release::Second);
@@ -68,7 +68,7 @@ fn go_back(fleet: &mut UpgradedFleet, host: usize) {
     change_release(fleet, host, Release::This);
 }
 
-/// The second release does not start on a stopped node's data.
+/// Asserts that the second release does not start on a stopped node's data.
 fn assert_cannot_go_back(hosts: &mut Hosts, host: usize) {
     hosts.programs[host] = Release::Second.program();
     let child = hosts.command(host, &["--json", "node"]).stdout(Stdio::piped()).stderr(Stdio::null()).spawn().unwrap();
@@ -80,7 +80,7 @@ fn assert_cannot_go_back(hosts: &mut Hosts, host: usize) {
     hosts.programs[host] = Release::This.program();
 }
 
-/// The level rises under an open connection, and everything works at it, also after a restart of every node.
+/// Raises the level while a connection is open, and checks that everything works, even after every node restarts.
 fn raise_level(mut fleet: UpgradedFleet) {
     assert_behind(&fleet, 0, &[]);
     let mut flow = Flow::open(fleet.link);
@@ -128,7 +128,7 @@ fn control_nodes_are_upgraded_last_and_a_plain_node_goes_back() {
     raise_level(fleet);
 }
 
-/// This release stores nothing that the previous one does not read, so the way back stays open.
+/// This release stores nothing that the previous release cannot read, so rollback remains possible.
 #[test]
 fn a_fleet_of_the_previous_release_is_upgraded_and_goes_back_at_its_level() {
     upgrade_and_go_back(Release::PREVIOUS, 4);

@@ -1,5 +1,5 @@
-//! From three empty servers to a site that outlives the loss of one, and how long the commands take.
-//! The goals are a minute for `setup`, and 0.3 s more for a command from another machine than on a server.
+//! Goes from three empty servers to a site that survives the loss of one, and times the commands. The goals are one
+//! minute for `setup`, and at most 0.3 s of overhead for running a command from another machine instead of on a server.
 
 use std::{io::Write as _, time::Instant};
 
@@ -13,7 +13,7 @@ fn print_figure(line: &str) {
     std::io::stderr().write_all(format!("{line}\n").as_bytes()).unwrap();
 }
 
-/// The median time of a command in milliseconds, after one run that opens its connection.
+/// Returns a command's median duration in milliseconds, after a warm-up run that opens its connection.
 fn median_ms(datacenter: &Datacenter, at: &str, command: &str) -> u64 {
     let script = format!(
         "{command} >/dev/null
@@ -31,7 +31,7 @@ fn two_commands_lead_to_a_site_that_outlives_a_server() {
     let said = datacenter.run(LAPTOP, &format!("{SETUP} {UNATTENDED} 2>&1"));
     print_figure(&format!("setup of three servers: {:.1} s", began.elapsed().as_secs_f64()));
     println!("{said}");
-    // It has waited until all is ready, so nothing is repeated here.
+    // `setup` waited until everything was ready, so no retries are needed here.
     println!("{}", datacenter.run(LAPTOP, &format!("{ADD} --yes 2>&1")));
     for server in datacenter.servers() {
         until_served(&datacenter, Some(server), "version 1");
@@ -50,7 +50,7 @@ fn two_commands_lead_to_a_site_that_outlives_a_server() {
         assert!(digests.contains("postroad.toml") && !digests.contains(&digest[..64]), "{server}: {digests}");
     }
 
-    // The second loss is that of the context's first host, unless the first was.
+    // The second host to fail is the context's first host, unless that host failed first.
     let first = datacenter.server_of("shop");
     for lost in [first, if first == "ams-1" { "fra-1" } else { "ams-1" }] {
         datacenter.control(&["off", lost]);

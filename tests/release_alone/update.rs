@@ -1,4 +1,4 @@
-//! A real fleet is updated between two whole programs, and restored, under `pgbench` and `rsync`.
+//! Updates a real cluster between two full binaries and rolls it back, under load from `pgbench` and `rsync`.
 
 use std::{
     env::consts::ARCH,
@@ -24,17 +24,17 @@ use rustix::process::Signal;
 const NAMES: [&str; 6] = ["ams-1", "ams-2", "ams-3", "fra-1", "web-1", "db-1"];
 const NEXT: &str = "0.5.1";
 
-/// How long a run may take on a slow machine.
+/// How long an update may take on a slow machine.
 const RUN_TIMEOUT: Duration = Duration::from_mins(10);
 
-/// The backup is throttled so that it lasts until the test lets it end: twice as long as a run may take.
+/// The backup is throttled to last twice as long as an update may take, so that it runs until the test lets it finish.
 const BACKUP_KIB_PER_SECOND: u64 = 128;
 const BACKUP_BYTES: u64 = 2 * RUN_TIMEOUT.as_secs() * BACKUP_KIB_PER_SECOND * 1_024;
 
-/// The clients of `pgbench`. Each keeps one connection, and ends the benchmark with an error if it loses that.
+/// The number of `pgbench` clients. Each keeps one connection, and fails the benchmark if it loses that connection.
 const CLIENTS: usize = 4;
 
-/// A program of the load, with its output in a file.
+/// A load generator whose output goes to a file.
 struct Load {
     child: Child,
     log: PathBuf,
@@ -95,7 +95,7 @@ fn until_all_run(hosts: &Hosts, release: &str) {
     hosts.until(1, "node list", |list| (0..NAMES.len()).all(|host| list["nodes"][host]["release"] == release));
 }
 
-/// Where `web-1` listens for a new link to `target` on `db-1`.
+/// Creates a link to `target` on `db-1`, and returns the address at which `web-1` listens.
 fn link(hosts: &Hosts, name: &str, target: &str) -> SocketAddr {
     let from = free_address();
     hosts.say(0, &format!("link add {name} --from web-1={from} --to db-1={target}")).done();
@@ -103,7 +103,7 @@ fn link(hosts: &Hosts, name: &str, target: &str) -> SocketAddr {
     from
 }
 
-/// Waits for a state of the run that satisfies `wanted`, by a control node that may be replaced meanwhile.
+/// Waits until the update satisfies `wanted`, polling a control node that may be replaced in the meantime.
 fn until_run(hosts: &Hosts, wanted: impl Fn(&serde_json::Value) -> bool) {
     let deadline = Instant::now() + RUN_TIMEOUT;
     loop {
@@ -176,7 +176,7 @@ fn a_fleet_is_updated_and_restored_under_pgbench_and_rsync_although_the_uploadin
     let began = Instant::now();
     hosts.say(0, &format!("update start {} --observe 5s --no-wait", archive.display())).done();
     println!("the archive of {} bytes is on the control nodes after {:?}", size(&archive), began.elapsed());
-    // The archive was uploaded only there, and that node leads.
+    // The archive was uploaded only to this node, which is the leader.
     hosts.signal(0, Signal::KILL);
     until_run(&hosts, |run| run["nodes"].as_array().is_some_and(|all| all.iter().any(|it| it["phase"] == "done")));
     hosts.start(0);
@@ -199,7 +199,7 @@ fn a_fleet_is_updated_and_restored_under_pgbench_and_rsync_although_the_uploadin
     assert!(sent.starts_with(&received), "the {} bytes of the backup differ from their source", received.len());
 }
 
-/// The default of minisign costs a gibibyte of memory and several seconds, each time that the key is opened.
+/// With minisign's defaults, opening the key takes 1 GiB of memory and several seconds each time.
 #[test]
 fn a_key_that_minisign_has_encrypted_signs_a_release() {
     let Some(_) = programs::find(&["minisign"]) else { return };

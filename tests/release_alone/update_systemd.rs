@@ -1,4 +1,5 @@
-//! An update of a node that runs in the sandbox of the package's unit, and what restarts and packages run afterwards.
+//! Tests updating a node that runs in the sandbox of the packaged systemd unit, and which binary runs after later
+//! restarts and package installations.
 
 use std::{env::consts::ARCH, fs};
 
@@ -12,11 +13,11 @@ const NEXT: &str = "0.5.1";
 
 const MAIN: &str = "$(systemctl show --value -p MainPID postroad)";
 
-/// Replaces the host's program as dpkg does, and returns what the package's script says.
+/// Replaces the host's binary as dpkg does, and returns the output of the package's script.
 fn install(host: &Systemd, program: &str) -> String {
     host.run(&format!("install {program} /usr/bin/postroad.new; mv /usr/bin/postroad.new /usr/bin/postroad"));
     host.write("/srv/postinst", 0o644, include_str!("../../.ci/packaging/postinst.sh"));
-    // Containers forbid packages to touch services.
+    // Container images have a policy that forbids packages from touching services.
     host.run("rm -f /usr/sbin/policy-rc.d; sh /srv/postinst configure 0.2.0")
 }
 

@@ -1,4 +1,4 @@
-//! Places for the backups of a cluster: a directory, or a bucket of a real S3 server.
+//! Backup storage for a test cluster: a directory, or a bucket on a real S3 server.
 
 use std::{fs, path::PathBuf, process::Command};
 
@@ -11,10 +11,10 @@ use super::{hosts::Hosts, process::Process, programs, wait::eventually};
 const ACCESS_KEY: &str = "harbour";
 const SECRET_KEY: &str = "a-secret-of-the-tests";
 
-/// The server runs on the switch of the hosts, which all of them reach and which outlasts each.
+/// The server runs on the hosts' switch, which all hosts can reach and which outlives them.
 const SERVER: &str = "10.97.0.200";
 
-/// The server has sockets with fixed names in `/tmp`. So it gets a `/tmp` of its own, which also holds the bucket.
+/// The server creates sockets with fixed names in `/tmp`, so it gets a private `/tmp`, which also holds the bucket.
 const SERVE: &str = r#"weed=$1 address=$2 identities=$3
 ip link set lo up; ip address add "$address/24" dev bridge
 mount -t tmpfs storage /tmp; cd /tmp; echo "$identities" >s3.json
@@ -23,7 +23,7 @@ exec "$weed" server -dir=/tmp -ip=127.0.0.1 -ip.bind=127.0.0.1 -master.telemetry
 
 pub struct Storage {
     pub location: String,
-    /// `backups set` makes this file.
+    /// `backups set` creates this file.
     pub key_file: PathBuf,
     /// The credentials of a bucket.
     pub env_file: Option<PathBuf>,
@@ -32,7 +32,7 @@ pub struct Storage {
 }
 
 impl Storage {
-    /// An empty directory that all hosts have. Nothing if this machine lacks restic.
+    /// An empty directory that all hosts share. Returns `None` if restic is not installed.
     pub fn directory(hosts: &Hosts) -> Option<Self> {
         programs::find(&["restic"])?;
         let directory = hosts.path("backups");
@@ -41,7 +41,7 @@ impl Storage {
         Some(Self { location, key_file: hosts.path("backup.key"), env_file: None, server: None })
     }
 
-    /// An empty bucket that asks for credentials. The hosts must have networks of their own.
+    /// An empty bucket that requires credentials. The hosts must have their own network namespaces.
     pub fn bucket(hosts: &Hosts) -> Option<Self> {
         let weed = programs::find(&["weed", "restic", "curl"])?.remove(0);
         let credentials = json!([{ "accessKey": ACCESS_KEY, "secretKey": SECRET_KEY }]);
@@ -71,7 +71,7 @@ impl Storage {
         })
     }
 
-    /// The command that sends a cluster's backups here.
+    /// Returns the command that makes a cluster back up to this storage.
     pub fn set_line(&self) -> String {
         let line = format!("backups set {} --key-file {}", self.location, self.key_file.display());
         match &self.env_file {
@@ -84,12 +84,12 @@ impl Storage {
         fs::read_to_string(&self.key_file).unwrap().trim().to_owned()
     }
 
-    /// The password of a workload's repository, computed as the manual says.
+    /// Returns the password of a workload's repository, derived as the manual describes.
     pub fn password(&self, workload: &str) -> String {
         HEXLOWER.encode(digest(&SHA256, format!("{workload}:{}", self.key()).as_bytes()).as_ref())
     }
 
-    /// Plain restic on the repository of a workload, or on that of the cluster. It reaches only a directory.
+    /// Returns a plain restic command for a workload's repository, or the cluster's. Works only with directory storage.
     pub fn restic(&self, workload: Option<&str>) -> Command {
         let name = workload.map_or_else(|| "cluster".to_owned(), |workload| format!("workload-{workload}"));
         let password = workload.map_or_else(|| self.key(), |workload| self.password(workload));

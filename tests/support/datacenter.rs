@@ -1,5 +1,5 @@
-//! Empty servers with sshd, systemd and Docker, and their operator's laptop. `datacenter.sh` beside this file makes and
-//! removes them, and its first lines say what they have.
+//! Empty servers with sshd, systemd and Docker, and an operator's laptop. `datacenter.sh`, next to this file, creates
+//! and removes them, and its opening comment describes them.
 
 pub mod shop;
 
@@ -20,18 +20,18 @@ pub const LAPTOP: &str = "laptop";
 
 const SERVERS: [&str; 7] = ["ams-1", "fra-1", "par-1", "lon-1", "waw-1", "mad-1", "osl-1"];
 
-/// The bound of a command and of a wait. A rollout alone takes a minute, and four hosts share a busy machine.
+/// The timeout for a command or a wait. A rollout alone takes a minute, and four hosts share a busy machine.
 const PATIENCE: Duration = Duration::from_mins(5);
 
 const PASSPHRASE: &str = "four random words";
 
-/// A project in `~/shop`, whose one service answers with its file `index.html`.
+/// A project in `~/shop` with one service, which serves its `index.html`.
 const SHOP: &str = r#"mkdir shop; cd shop
 echo 'version 1' >index.html
 printf 'FROM busybox\nCOPY index.html /www/\nSTOPSIGNAL SIGKILL\nCMD ["httpd", "-f", "-h", "/www"]\n' >Dockerfile
 printf 'services:\n  web:\n    build: .\n    image: shop/web\n' >compose.yaml"#;
 
-/// The data in what a command has printed with `--json`.
+/// Extracts the `data` field from a command's `--json` output.
 #[track_caller]
 pub fn data(output: &str) -> Value {
     serde_json::from_str::<Value>(output).unwrap_or_else(|error| panic!("{error}: {output}"))["data"].take()
@@ -43,7 +43,7 @@ pub struct Datacenter {
     servers: &'static [&'static str],
 }
 
-/// How a command has ended.
+/// The result of a command.
 #[derive(Debug)]
 pub struct Ended {
     pub exit: Option<i32>,
@@ -58,8 +58,8 @@ impl Ended {
 }
 
 impl Datacenter {
-    /// So many servers, and a laptop with the project `~/shop` and the file `~/passphrase`. Nothing where this machine
-    /// does not allow it.
+    /// Starts this many servers, and a laptop with the project `~/shop` and the file `~/passphrase`. Returns `None` if
+    /// this machine does not support it.
     pub fn start(count: usize) -> Option<Self> {
         programs::find(&["sshd", "ssh", "sudo", "ufw", "systemctl", "poweroff", "dbus-daemon", "dockerd", "busybox"])?;
         programs::find(&["pebble", "nginx", "curl", "openssl", "ip", "script", "strip"])?;
@@ -68,7 +68,7 @@ impl Datacenter {
             skip("hosts in namespaces need root");
             return None;
         }
-        // Disks of hosts are too large for a /tmp in memory.
+        // The hosts' disks are too large for an in-memory /tmp.
         let directory = tempfile::tempdir_in(paths::cache()).unwrap();
         let mut command = Command::new(paths::repository().join("tests/support/datacenter.sh"));
         command.arg("start").arg(directory.path().join("hosts")).args([paths::program(), &count.to_string()]);
@@ -91,7 +91,7 @@ impl Datacenter {
         command
     }
 
-    /// A command of the script, such as `off fra-1`.
+    /// Runs a command of `datacenter.sh`, such as `off fra-1`.
     #[track_caller]
     pub fn control(&self, words: &[&str]) -> String {
         let output = self.command(words).output().unwrap();
@@ -99,7 +99,7 @@ impl Datacenter {
         String::from_utf8_lossy(&output.stdout).trim().to_owned()
     }
 
-    /// Runs lines of a shell at `[USER@]HOST`, without a terminal, until one of them fails.
+    /// Runs a shell script on `[USER@]HOST` without a terminal. The script stops at the first failing line.
     pub fn attempt(&self, at: &str, script: &str) -> Ended {
         let limit = PATIENCE.as_secs().to_string();
         let output = self.command(&["on", at, "timeout", &limit, "bash", "-ec", script]).output().unwrap();
@@ -107,7 +107,7 @@ impl Datacenter {
         Ended { exit: output.status.code(), output: text(&output.stdout), errors: text(&output.stderr) }
     }
 
-    /// The output of lines that have to succeed.
+    /// Runs a script that must succeed, and returns its output.
     #[track_caller]
     pub fn run(&self, at: &str, script: &str) -> String {
         let ended = self.attempt(at, script);
@@ -115,7 +115,7 @@ impl Datacenter {
         ended.output
     }
 
-    /// The same, again and again until they succeed with an output that is as wanted.
+    /// Repeats a script until it succeeds and its output satisfies `is_wanted`.
     #[track_caller]
     pub fn until(&self, at: &str, script: &str, is_wanted: impl Fn(&str) -> bool) -> String {
         let began = Instant::now();
@@ -129,13 +129,13 @@ impl Datacenter {
         }
     }
 
-    /// Repeats a command of `postroad` until its data is as wanted.
+    /// Repeats a `postroad` command until its JSON data satisfies `is_wanted`.
     #[track_caller]
     pub fn until_json(&self, at: &str, words: &str, is_wanted: impl Fn(&Value) -> bool) -> Value {
         data(&self.until(at, &format!("postroad --json {words}"), |output| is_wanted(&data(output))))
     }
 
-    /// Waits until the cluster has just these nodes, all alive, and each of them a control node and a relay.
+    /// Waits until the cluster has exactly these nodes, and each is alive, a control node and a relay.
     #[track_caller]
     pub fn until_complete(&self, at: &str, names: &[&str]) {
         let has_role =
@@ -156,11 +156,11 @@ impl Datacenter {
         self.servers.iter().find(|name| shown["status"]["copies"][0]["node"] == **name).expect("a server runs it")
     }
 
-    /// Each file that a host has written since it was made, with its size and time. Logs and engines are left out.
+    /// Lists each file that a host has written since it was created, with its size and time. Excludes logs and engines.
     pub fn written(&self, host: &str) -> Vec<String> {
         let mut command = Command::new("find");
         command.current_dir(self.directory.path().join("hosts").join(host).join("upper"));
-        // A machine for CI may add the authority of its proxy to each root that runs on it, at any time.
+        // A CI machine may add its proxy's CA certificate to any root file system that runs on it, at any time.
         command.args([".", "-name", "ca-certificates.crt", "-o", "-path", "./var/log", "-prune"]);
         command.args(["-o", "-type", "d", "-printf", "%p\n"]);
         let output = command.args(["-o", "-printf", "%p %s %T@\n"]).output().unwrap();
@@ -170,13 +170,13 @@ impl Datacenter {
         files
     }
 
-    /// Copies a file of this machine into the laptop's home.
+    /// Copies a local file to the laptop's home directory.
     pub fn copy_to_laptop(&self, file: &std::path::Path, name: &str) {
         let mut command = self.command(&["on", LAPTOP, "sh", "-c", "cat >\"$0\"", name]);
         assert!(command.stdin(std::fs::File::open(file).unwrap()).status().unwrap().success());
     }
 
-    /// The end of each node's log.
+    /// Returns the tail of each node's log.
     pub fn logs(&self) -> String {
         let log = |host: &&str| {
             format!("== {host}\n{}", self.attempt(host, "journalctl --unit postroad --lines 25 --output cat").said())
@@ -184,7 +184,7 @@ impl Datacenter {
         self.servers.iter().map(log).collect::<Vec<_>>().join("\n")
     }
 
-    /// Starts lines of a shell on a terminal of the laptop.
+    /// Starts a shell script in a terminal on the laptop.
     pub fn terminal(&self, script: &str) -> Terminal {
         let script = format!("set -e; stty cols 100 rows 50; export NO_COLOR=1\n{script}");
         let mut command = self.command(&["on", LAPTOP, "script", "-qfec", &script, "/dev/null"]);
@@ -207,12 +207,12 @@ impl Drop for Datacenter {
     }
 }
 
-/// A command with a person before it, who agrees to all, and takes the default of any other question.
+/// A command with a simulated user, who confirms everything and accepts the default for any other prompt.
 pub struct Terminal {
     shell: Child,
     printed: Receiver<Vec<u8>>,
     screen: Vec<u8>,
-    /// How much the screen had at the last answer.
+    /// The length of the screen output when the last prompt was answered.
     answered: usize,
 }
 
@@ -222,13 +222,13 @@ impl Terminal {
     }
 
     pub fn press(&mut self, keys: &str) {
-        // What the screen asks now has its answer.
+        // Mark the current prompt as answered.
         self.answered = self.screen.len();
-        // The command may have ended.
+        // The command may have exited.
         let _ = self.shell.stdin.as_mut().unwrap().write_all(keys.as_bytes());
     }
 
-    /// Answers questions until `find` finds something on the screen. Nothing if the command ends before.
+    /// Answers prompts until `find` matches the screen. Returns `None` if the command exits first.
     #[track_caller]
     pub fn watch<T>(&mut self, mut find: impl FnMut(&str) -> Option<T>) -> Option<T> {
         let began = Instant::now();
@@ -249,7 +249,7 @@ impl Terminal {
         let text = self.text();
         let question = text.rsplit('\n').next().unwrap_or_default();
         if question.to_lowercase().contains("passphrase") && question.ends_with(": ") {
-            // What is typed too early is discarded, so this is repeated while the question stands.
+            // Input that is typed too early is discarded, so repeat it as long as the prompt is shown.
             self.press(&format!("{PASSPHRASE}\n"));
         } else if question.ends_with(' ') && self.answered < self.screen.len() {
             let word = question.rsplit_once("Type ").and_then(|(_, rest)| rest.split(' ').next());
@@ -258,7 +258,7 @@ impl Terminal {
         self.answered = self.screen.len();
     }
 
-    /// Answers questions until the command ends. Its output is all that the screen has shown.
+    /// Answers prompts until the command exits. The output is everything that the screen has shown.
     #[track_caller]
     pub fn finish(mut self) -> Ended {
         self.watch(|_| None::<()>);

@@ -1,15 +1,15 @@
 #!/bin/bash
-# Empty servers and their operator's laptop on a private network, as root:
+# Creates empty servers and an operator's laptop on a private network. Run it as root:
 #
 #     POSTROAD_COMPOSE=PATH datacenter.sh start DIRECTORY PROGRAM [SERVERS]
 #
-# Each host has its own disk, systemd and Docker with Compose. The servers, three by default, have sshd and no Postroad.
-# The laptop has PROGRAM as `postroad`, the image `busybox`, and a key for the users of each server: root, admin (sudo),
-# careful (sudo with the password "careful") and guest (no sudo). Pebble answers under the name of Let's Encrypt, and
-# shop.example.org leads to the first three servers. No route leads out.
+# Each host has its own disk, systemd, and Docker with Compose. The servers (three by default) have sshd but no
+# Postroad. The laptop has PROGRAM as `postroad`, the `busybox` image, and a key for these users on each server: root,
+# admin (sudo), careful (sudo with the password "careful") and guest (no sudo). Pebble responds under the host name of
+# Let's Encrypt, and shop.example.org resolves to the first three servers. There is no route to the outside.
 #
-# It prints "up", and runs until its standard input ends. Then, and also when it is killed, all is removed. Of this
-# machine it changes only one cgroup and DIRECTORY, which must not exist. While it runs:
+# The script prints "up", and runs until its standard input is closed. It removes everything when it exits or is killed.
+# On this machine, it changes only one cgroup and DIRECTORY, which must not exist yet. While it runs:
 #
 #     DIRECTORY/ctl on [USER@]HOST [COMMAND...]    as root on a server, and as alex on the laptop
 #     DIRECTORY/ctl off HOST                       cuts the power
@@ -27,7 +27,7 @@ here=$(dirname "$(realpath "$0")")
 . "$here/systemd.sh"
 
 all_servers=(ams-1 fra-1 par-1 lon-1 waw-1 mad-1 osl-1 vie-1)
-# A range for documentation. The first address is the switch's, where DNS and Pebble listen.
+# An address range reserved for documentation. The first address belongs to the switch, where DNS and Pebble listen.
 network=203.0.113
 authority=acme-v02.api.letsencrypt.org
 
@@ -36,7 +36,7 @@ fail() {
     exit 1
 }
 
-# Repeats a command until it succeeds, for as long as a busy machine may need.
+# Repeats a command until it succeeds, with a timeout that is long enough for a busy machine.
 await() {
     local deadline=$((SECONDS + 180))
     until "$@" >/dev/null 2>&1; do
@@ -61,20 +61,20 @@ start() {
     [[ $count =~ ^[1-8]$ ]] || fail 'there can be 1 to 8 servers'
     servers=("${all_servers[@]:0:count}")
     mkdir -m 700 "$1"
-    # With copies, a datacenter outlives a change of these files.
+    # Use copies, so that editing these files does not affect a running datacenter.
     cp "$here/systemd.sh" "$1/"
     install "$0" "$1/ctl"
     here=$(realpath "$1")
     group=$(findmnt --noheadings --first-only --types cgroup2 --output TARGET)/postroad-test-$(mktemp -u XXXXXXXXXX)
     echo "$group" >"$here/group"
-    # In a session of its own, this outlives any signal for our process group. It acts when the pipe closes.
+    # The remover runs in its own session, so it survives signals to our process group. It acts when the pipe closes.
     exec 9> >(exec setsid "$here/ctl" remove >&2)
     remover=$!
     trap 'exec 9>&-; wait "$remover"' EXIT
     mkdir "$group"
     {
         mkdir "$here/shared" "$here/switch"
-        # A shipped program has no symbols either, and they are half of what is sent to each server.
+        # Released binaries are stripped too, and symbols would be half of what is sent to each server.
         install --strip "$program" "$here/shared/postroad"
         cp "$POSTROAD_COMPOSE" "$here/shared/docker-compose"
         make_keys "${servers[@]}"
@@ -92,7 +92,7 @@ start() {
     } 9>&- </dev/null >&2
     echo up
     while [ ! -e "$here/ended" ]; do
-        # Above 128 is the timeout.
+        # A status above 128 means that the read timed out.
         read -r -t 1 || [ $? -gt 128 ] || break
     done
 }
@@ -123,7 +123,7 @@ make_keys() (
         -addext "subjectAltName=DNS:$authority,IP:$network.1" -keyout ../switch/key.pem -out ../switch/chain.pem 2>/dev/null
 )
 
-# The files of an image to build others from, since no registry can be reached.
+# Creates the files of a base image, because no registry is reachable.
 make_busybox() (
     mkdir -p "$here"/shared/busybox/{bin,etc}
     cd "$here/shared/busybox"
@@ -133,7 +133,7 @@ make_busybox() (
     tar --create .
 )
 
-# Starts `ctl` with these arguments in new namespaces, in a cgroup and a session of its own. `$!` is `unshare`.
+# Starts `ctl` with these arguments in new namespaces, with its own cgroup and session. `$!` is the PID of `unshare`.
 launch() {
     local name=$1
     shift
@@ -170,7 +170,7 @@ be_switch() {
 { "pebble": { "listenAddress": "127.0.0.1:14000", "managementListenAddress": "$network.1:15000",
   "certificate": "chain.pem", "privateKey": "key.pem", "httpPort": 80, "tlsPort": 443 } }
 END
-    # Pebble's directory has another path than that of Let's Encrypt.
+    # Pebble serves its ACME directory at a different path than Let's Encrypt does.
     cat >nginx.conf <<END
 user root; daemon off; master_process off; pid nginx.pid; events {}
 http {
@@ -206,7 +206,7 @@ known() {
 boot() {
     known "$1"
     ! grep -qs 'populated 1' "$group/$1/cgroup.events" || fail "$1 has power already"
-    # This is left of a host that has shut itself down.
+    # A host that shut itself down leaves these behind.
     on_switch ip link delete "$1" 2>/dev/null || true
     remove_group "$group/$1"
     launch "$1" be_host "$1"
@@ -220,13 +220,13 @@ boot() {
 off() {
     known "$1"
     [ -d "$group/$1" ] || fail "$1 has no power"
-    # First the cable, or its kernel would tell the others that its connections have ended.
+    # Disconnect the network first. Otherwise the host's kernel would tell the others that its connections have closed.
     on_switch ip link delete "$1"
     rm "$here/$1/pid"
     remove_group "$group/$1"
 }
 
-# Without an ARP entry that stays, the others would learn within seconds that nobody has its address.
+# Without a permanent ARP entry, the other hosts would learn within seconds that the address is gone.
 silence() {
     local own other
     own=$(address "$1")
@@ -255,13 +255,13 @@ on() {
     grep -qx "$pid" "$group/$host/init.scope/cgroup.procs" || fail "$host does not run"
     echo "$$" >"$group/$host/init.scope/cgroup.procs"
     [ $# -gt 0 ] || set -- bash --login
-    # A job in the background ignores Ctrl-C, and all that it starts would inherit that.
+    # A background job ignores Ctrl-C, and all of its children would inherit that.
     exec nsenter --all --target "$pid" "${confined[@]}" --reuid "$user" --regid "$user" --init-groups \
         env -i --default-signal --chdir "$home" "HOME=$home" "USER=$user" "LOGNAME=$user" SHELL=/bin/bash LANG=C.UTF-8 \
         "TERM=${TERM:-dumb}" "PATH=/usr/local/sbin:/usr/local/bin:$PATH" "$@"
 }
 
-# Of this machine's files a disk shows only the system: no home, no checkout, no source of packages.
+# A disk exposes only this machine's system files: no home directories, no checkout, and no package sources.
 make_disk() {
     local disk=$1 path
     mkdir "$disk/upper" "$disk/work" "$disk/root" "$disk/docker" "$disk/containerd"
@@ -290,15 +290,15 @@ be_host() {
     [ -d "$root" ] || { make_disk "$disk" && is_new=yes; }
     mount -t overlay disk -o "lowerdir=/,upperdir=$disk/upper,workdir=$disk/work" "$root"
     mkdir -p "$root"/{dev,mnt,proc,run,sys,var/lib/{containerd,docker},usr/libexec/docker/cli-plugins}
-    # Docker's own overlays cannot lie on one.
+    # Docker's own overlays cannot be stored on an overlay.
     mount --bind "$disk/docker" "$root/var/lib/docker"
     mount --bind "$disk/containerd" "$root/var/lib/containerd"
-    # A test may have put the node's data directory there too, since no copies are made of an overlay.
+    # A test may have put the node's data directory there too, because the copier does not support overlays.
     if [ -d "$disk/docker/postroad" ]; then mount --bind "$disk/docker/postroad" "$root/var/lib/postroad"; fi
     mount_kernel "$root"
     mkdir -m 1777 "$root/run/lock"
     chmod 1777 "$root/dev/shm"
-    # The settings of the network are the host's own, and Docker changes them.
+    # The network settings belong to this host alone, and Docker changes them.
     mount --bind "$root/run/whole-proc/sys/net" "$root/proc/sys/net"
     cat /proc/sys/kernel/random/uuid >"$root/run/boot-id"
     mount --bind "$root/run/boot-id" "$root/proc/sys/kernel/random/boot_id"
@@ -325,12 +325,12 @@ install_system() {
     touch /etc/environment
     echo "$1" >/etc/hostname
     tr -d - </proc/sys/kernel/random/uuid >/etc/machine-id
-    # As on Debian, a host finds its own name on the loopback.
+    # As on Debian, a host's own name resolves to loopback.
     { printf '127.0.0.1 localhost\n127.0.1.1 %s\n' "$1" && grep -v " $1$" /run/shared/hosts; } >/etc/hosts
     echo "nameserver $network.1" >/etc/resolv.conf
     cat /run/shared/roots.pem >>/etc/ssl/certs/ca-certificates.crt
     cp /run/shared/docker-compose /usr/libexec/docker/cli-plugins/
-    # A manager for each user who logs in would cost more than all else.
+    # A systemd user manager for each login would cost more than everything else.
     sed -i /pam_systemd/d /etc/pam.d/common-session
     systemctl --quiet --root / add-wants multi-user.target systemd-journald.service dbus.socket docker.service
 }

@@ -1,4 +1,4 @@
-//! Who owns a workload's data: the real rules, views and planner, with hosts that follow the protocol.
+//! Tests of data ownership, using the real rules, views and planner with fake hosts that follow the protocol.
 
 mod backups;
 mod bench;

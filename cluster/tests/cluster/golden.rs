@@ -1,5 +1,5 @@
-//! Golden bytes of everything that crosses a wire or is kept: nodes of two releases must read each other. Lines are
-//! only added; one that changes means that a released message can no longer be read.
+//! Golden bytes for everything that is sent or stored, because nodes of different releases must understand each other.
+//! Lines may only be added. A changed line means that a released message can no longer be read.
 
 mod backups;
 mod certificates;
@@ -117,7 +117,7 @@ use postroad_core::{
 
 const FILE: &str = include_str!("../golden.txt");
 
-/// The lines of the file against what is written today.
+/// Compares the lines of the golden file with the current encoding.
 struct Golden {
     known: BTreeMap<&'static str, &'static str>,
     seen: BTreeSet<String>,
@@ -136,7 +136,7 @@ impl Golden {
         self.check_since(Level::FIRST, name, message);
     }
 
-    /// A message has a line for its first level, and a line `NAME@LEVEL` for each later one that writes it differently.
+    /// A message has one line for its first level, and a `NAME@LEVEL` line for each later level that changes its bytes.
     fn check_since<M: Message + PartialEq + Debug>(&mut self, first: Level, name: &str, message: &M) {
         let mut before: Option<Vec<u8>> = None;
         for level in (first.0..=Level::NEWEST.0).map(Level) {
@@ -451,7 +451,7 @@ fn workloads(golden: &mut Golden) {
     leases(golden);
 }
 
-/// A workload that has several replicas, from one that has one.
+/// Checks a workload with several replicas, derived from a record with one replica.
 fn several_replicas(golden: &mut Golden, mut record: WorkloadRecord) {
     let policy = Policy {
         replicas: 3,
@@ -533,7 +533,7 @@ fn several_replicas(golden: &mut Golden, mut record: WorkloadRecord) {
     golden.check("workload.report.closed", &WorkloadReport { closed, ..WorkloadReport::default() });
 }
 
-/// An adopted project, as the log, a snapshot and a report have it.
+/// Checks an adopted project as it appears in the log, in a snapshot and in a report.
 fn containers(golden: &mut Golden, mut record: WorkloadRecord) {
     let (node, added, text) = (NodeId(3), record.added, str::to_owned);
     let image = PinnedImage {
@@ -605,7 +605,7 @@ fn containers(golden: &mut Golden, mut record: WorkloadRecord) {
     golden.check_since(Level(2), "workload.records.containers", &records);
 }
 
-/// A workload that has been rolled back, from one that has no history.
+/// Checks a workload that was rolled back, derived from a record without history.
 fn rollouts(golden: &mut Golden, mut record: WorkloadRecord) {
     let (node, at, reason) = (NodeId(3), record.made, "exit status 1".to_owned());
     let output = vec!["panic".to_owned()];
@@ -671,7 +671,7 @@ fn secrets(golden: &mut Golden) {
     golden.check_since(Level(2), "control.response.secret_keys", &ControlResponse::SecretKeys([(id, key)].into()));
 }
 
-/// A workload that has a health check, from one that has none.
+/// Checks a workload with a health check, derived from a record without one.
 fn checked_replicas(golden: &mut Golden, mut record: WorkloadRecord) {
     record.spec.health = Some("/up".to_owned());
     let action = WorkloadAction::Put { name: name("api"), spec: Box::new(record.spec.clone()), changed: None };
@@ -1197,7 +1197,7 @@ fn sessions_and_flows(golden: &mut Golden) {
     );
 }
 
-/// What came with level 2. Releases are announced before the level rises, so those messages are written at level 1 too.
+/// Checks what level 2 added. Release announcements precede the level change, so they are also encoded at level 1.
 fn level_2(golden: &mut Golden) {
     let level = Level(2);
     let init = Action::ClusterInit {

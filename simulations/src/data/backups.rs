@@ -1,4 +1,4 @@
-//! restic on a simulated host. It notes a backup that shows no moment of the data.
+//! Simulates restic on a host. It flags any backup that is not a consistent point-in-time image of the data.
 
 use std::{sync::Arc, time::Duration};
 
@@ -28,26 +28,26 @@ use super::{
 
 const CALL_TAKES: Duration = Duration::from_millis(200);
 
-/// Longer than the time between two copies, so that one is due during each upload or download.
+/// Longer than the interval between copies, so that a copy becomes due during every upload or download.
 const TRANSFER_TAKES: Duration = Duration::from_secs(15);
 
 impl SimData {
-    /// From now on the storage of backups fails for this cause, or with nothing, works again.
+    /// Makes the backup storage fail with this cause from now on. `None` clears the fault.
     pub fn fail_backups(&self, cause: Option<BackupCause>) {
         self.truth().storage.fault = cause;
     }
 
-    /// From now on every check fails to run for this cause, or with `None`, runs again.
+    /// Makes every check fail to run with this cause from now on. `None` clears the fault.
     pub fn fail_checks(&self, cause: Option<BackupCause>) {
         self.truth().storage.check_fault = cause;
     }
 
-    /// The storage loses a pack file that all backups of a workload, or else of the cluster, depend on.
+    /// Deletes a pack file that all backups of a workload depend on. `None` selects the cluster's backups.
     pub fn lose_pack(&self, workload: Option<&Name>) {
         self.truth().storage.lose_pack(workload);
     }
 
-    /// The backups of a workload, or else of the cluster, the oldest first.
+    /// Returns the backups of a workload, oldest first. `None` selects the cluster's backups.
     #[must_use]
     pub fn backups(&self, workload: Option<&Name>) -> Vec<SimBackup> {
         self.truth().storage.backups(workload)
@@ -55,7 +55,7 @@ impl SimData {
 }
 
 impl SimDataHost {
-    /// Makes a call once its time has passed, unless the node's process has ended meanwhile.
+    /// Runs a call after its simulated delay, unless the node's process has exited in the meantime.
     fn call_after<T: Send + 'static>(
         &self,
         takes: Duration,
@@ -191,7 +191,7 @@ impl BackupStore for SimDataHost {
         })
     }
 
-    /// A simulated workload keeps its roots.
+    /// The roots of a simulated workload never change.
     fn fetch_all(
         &self,
         repository: Repository,

@@ -1,4 +1,4 @@
-//! A workload with data on whole nodes. Every wait here also checks all properties of `checks::data`.
+//! Simulates a workload with data on complete nodes. Every wait also checks all properties in `checks::data`.
 
 use std::time::Duration;
 
@@ -40,7 +40,7 @@ mod restores;
 mod standby;
 mod switched_off;
 
-/// The hosts that run workloads, after the three relays.
+/// The workload hosts, which come after the three relays.
 const A: usize = 3;
 const B: usize = 4;
 const C: usize = 5;
@@ -54,7 +54,7 @@ struct Shop {
     looked: Instant,
 }
 
-/// How a host goes away for a while.
+/// A kind of temporary host outage.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Outage {
     Crash,
@@ -82,7 +82,7 @@ impl Shop {
         Self { world, check: DataCheck::default(), looked: Instant::now() }
     }
 
-    /// A process that runs on `a`, with a copy on `b`. It names `c` too.
+    /// A process that runs on `a`, with a copy on `b`. Its node list also includes `c`.
     async fn new(seed: u64) -> Self {
         Self::with(seed, Role::Relay, |_| {}).await
     }
@@ -133,7 +133,7 @@ impl Shop {
         owners::archivist_reports(&self.world).remove(&index).unwrap_or_default()
     }
 
-    /// The oldest copy of a kind that a host reports, with the files that its restore gives.
+    /// Returns the oldest copy of this kind that a host reports, and the files that restoring it would yield.
     fn reported_copy(&self, index: usize, kind: KeptKind) -> Option<(WallTime, Image)> {
         let copy = self.archivist(index).copies.into_iter().find(|copy| copy.kind == kind)?;
         Some((copy.taken, self.check.listed.files(host(index), copy.taken)?.clone()))
@@ -157,7 +157,7 @@ impl Shop {
         self.world.data.starts(0).len()
     }
 
-    /// How many starts have found other files than the last run had left.
+    /// Counts the starts that found different files than the previous run left.
     fn losses(&self) -> usize {
         self.world.data.starts(0).iter().filter(|start| start.loss.is_some()).count()
     }
@@ -196,19 +196,19 @@ impl Shop {
         self.poll(what, seconds(limit), ms(100), is).await
     }
 
-    /// The same for a state that lasts only some messages.
+    /// Polls much more often, to catch a state that lasts for only a few messages.
     async fn catch(&mut self, what: &str, limit: u64, is: impl Fn(&Self) -> bool) -> Duration {
         self.poll(what, seconds(limit), ms(2), is).await
     }
 
-    /// Lets so many seconds pass, in which something must stay true.
+    /// Asserts that a condition stays true for this many seconds.
     async fn stays(&mut self, what: &str, lasts: u64, is: impl Fn(&Self) -> bool) {
         let end = Instant::now() + seconds(lasts);
         self.until(what, lasts + 1, |shop| !is(shop) || Instant::now() >= end).await;
         assert!(is(self), "it does not stay so: {what}\n{}", self.describe());
     }
 
-    /// Waits until it runs on its owner, and the standby has reported a copy that is newer than this call.
+    /// Waits until the workload runs on its owner, and the standby has reported a copy that was made after this call.
     async fn settles_anywhere(&mut self) {
         let since = Instant::now();
         self.until("it runs, with a fresh copy", 120, |shop| shop.check.has_settled(&shop.world, since).is_ok()).await;
@@ -246,7 +246,7 @@ impl Shop {
         self.propose(owners::moving(self.id(to))).await;
     }
 
-    /// Waits until the owner has been silent for long enough, as the command does, and orders the promotion.
+    /// Waits until the owner has been unreachable for long enough, as the command does, and then orders the promotion.
     async fn begin_promotion(&mut self, to: usize) {
         self.stays("the owner stays", 20, |shop| shop.step().is_none()).await;
         self.order(DataOrder::Promote(self.id(to))).await;
@@ -257,7 +257,7 @@ impl Shop {
         self.until("it runs on the promoted host", 90, |shop| shop.runs_on(to)).await;
     }
 
-    /// Waits for the end of the change that is under way, and returns why it was given up.
+    /// Waits for the current change to finish. If it was aborted, returns the reason.
     async fn failure(&mut self) -> Option<String> {
         self.until("the change ends", 180, |shop| shop.step().is_none()).await;
         self.ownership().outcome.expect("a change has ended").failure
@@ -286,7 +286,7 @@ impl Shop {
         }
     }
 
-    /// The same during a change. If the leader is gone, the other control nodes show that only after an election.
+    /// Causes an outage during a change. If it hits the leader, the other control nodes notice only after an election.
     async fn interrupt(&mut self, index: usize, outage: Outage) {
         self.begin_outage(index, outage);
         self.stays("time passes", 5, |_| true).await;

@@ -1,4 +1,5 @@
-//! Fleets of two releases: how the format level rises, who can go back, and what is said of those who are behind.
+//! Tests mixed-release clusters: how the format level rises, which nodes can be rolled back, and how outdated nodes are
+//! reported.
 
 use std::{sync::Arc, time::Duration};
 
@@ -44,7 +45,7 @@ const NEW: Level = Level(2);
 const WEB: usize = 3;
 const ALL: [usize; 4] = [0, 1, 2, WEB];
 
-/// How long the level waits in these worlds.
+/// The delay before the level rises in these simulations.
 const WAIT: Duration = seconds(40);
 
 /// Three control nodes and `web`.
@@ -112,7 +113,7 @@ impl Mixed {
     }
 }
 
-// The relays of an older release admit new links and carry them while the other nodes are upgraded.
+// Relays on an older release admit and carry new links while the other nodes are upgraded.
 #[test]
 fn the_level_rises_by_itself_once_every_node_has_read_it_for_the_waiting_time() {
     run(|| async {
@@ -147,7 +148,7 @@ fn what_needs_the_next_level_is_refused_with_the_nodes_that_are_behind() {
         let mut fleet = Mixed::new(&[2, WEB]).await;
         let behind = "par (release 0.1.0, level 1), web (release 0.1.0, level 1)";
         for index in [0, 1] {
-            // Level 3 follows level 2, so this action needs the level that the cluster is not at yet.
+            // Level 3 comes after level 2, so this action requires a level that the cluster has not reached yet.
             let action = Action::LevelRaise { level: NEW.next(), last_node: fleet.node(WEB).context().me };
             let proposed = fleet.node(index).service().unwrap().propose(action, None).await;
             for refusal in [proposed.unwrap_err(), fleet.raise(index).await.unwrap_err()] {
@@ -206,7 +207,7 @@ fn a_node_that_went_back_just_before_the_entry_is_named_until_it_is_upgraded() {
             fleet.world.stop(index).await;
             let refusal = fleet.raise(0).await.expect_err("it does not announce its release again");
             assert!(refusal.message.ends_with("(it has not reported its release lately)"), "{refusal}");
-            // The entry of a leader that heard it in the last moment.
+            // This is the entry of a leader that received the report just in time.
             let action = Action::LevelRaise { level: NEW, last_node: fleet.world.hosts[WEB].id.unwrap() };
             fleet.world.propose(action).await.unwrap();
             fleet.restart(index, OLD).await;
@@ -245,7 +246,7 @@ fn a_new_cluster_has_the_newest_level_and_an_older_release_cannot_join_it() {
 fn a_node_that_reports_and_applies_no_snapshots_is_a_problem() {
     run(|| async {
         let mut fleet = Mixed::new(&[]).await;
-        // While changes come all the time, every report is a little behind.
+        // While changes keep arriving, every report is slightly out of date.
         for port in 5_000..5_020 {
             fleet.world.link(&format!("link-{port}"), &[WEB], port, 0, port).await.unwrap();
             assert_eq!(fleet.problem(1, "NODE_SNAPSHOT_BEHIND"), None);

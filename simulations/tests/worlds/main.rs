@@ -1,4 +1,4 @@
-//! Whole nodes in virtual time, and the simulated ports that they run on.
+//! Simulation tests of complete nodes in virtual time, and of the simulated ports that they run on.
 
 mod addresses;
 mod admission;

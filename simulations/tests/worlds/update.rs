@@ -1,4 +1,4 @@
-//! Updates of whole nodes, with real handovers, drains, elections and leases.
+//! Simulates updates of complete nodes, with real handovers, drains, elections and leases.
 
 use std::{sync::Arc, time::Duration};
 
@@ -44,7 +44,7 @@ struct Updated {
     world: World,
     web: usize,
     db: usize,
-    /// The hosts in the order of their replacements.
+    /// The hosts, in the order in which they were updated.
     replaced: Vec<usize>,
 }
 
@@ -128,7 +128,7 @@ impl Updated {
         self.propose(UpdateAction::Retry { skip: [].into(), force: false }).await;
     }
 
-    /// Plays the supervisors until a condition holds.
+    /// Acts as the nodes' supervisors until a condition holds.
     async fn drive(&mut self, what: &str, limit: Duration, mut is: impl FnMut(&Self) -> bool) {
         let began = Instant::now();
         while !is(self) {
@@ -193,7 +193,7 @@ fn an_update_waits_for_a_missing_vote_and_restarts_no_replica() {
         change(&fleet.world, WorkloadAction::Put { name: api(), spec, changed: None }).await;
         moved(&fleet.world, fleet.web, seconds(10)).await;
         until("the lease is open", seconds(10), || record(&fleet.world).lease.wanted == Wanted::Running).await;
-        // The relay reports as ever, and only the holder knows that its vote is missing.
+        // The relay keeps reporting normally, and only the lease holder knows that its vote is missing.
         crate::workload::cut(&fleet.world, fleet.web, &[par], true);
         sleep(seconds(12)).await;
         fleet.start().await;
@@ -317,12 +317,13 @@ fn an_absent_node_is_skipped_and_offered_the_update_when_it_is_back() {
         sleep(seconds(2)).await;
         let (before, version) = (turns(&fleet), fleet.state().version);
         sleep(seconds(15)).await;
-        // The coordinator is told of each entry in the log.
+        // The coordinator is notified of each log entry.
         assert!(before > 0 && turns(&fleet) - before <= fleet.state().version.0 - version.0, "something ticks");
     });
 }
 
-// Only control nodes serve archives. A draining one still does, and a fetch that its replacement cuts goes on.
+// Only control nodes serve archives. A draining control node still does, and a download resumes after the node's
+// replacement interrupts it.
 #[test]
 fn an_archive_comes_from_a_draining_control_node_and_through_its_replacement() {
     run(|| async {
@@ -363,7 +364,7 @@ fn a_run_outlives_the_crash_of_its_leader_in_every_phase() {
     }
 }
 
-// What about every tenth seed does among its other faults.
+// About one seed in ten includes this fault among its others.
 #[test]
 fn a_release_that_crashes_stays_on_one_host_of_a_world_with_traffic() {
     let faults = vec![ScheduledFault { at_ms: 1_000, fault: Fault::Update { crashes_after_ms: Some(6_000) } }];

@@ -1,8 +1,8 @@
-//! What copies and moves of data cost, beside `rsync -aHAXS` over ssh between the same two hosts.
+//! Benchmarks copies and moves of data against `rsync -aHAXS` over SSH between the same two hosts.
 //!
-//! Both read the same files from a warm cache, and write to the same file system. A copy counts as done when it is on the
-//! standby's disk, so `sync -f` follows rsync; its time without that is shown too. Postroad's times run from the command
-//! to the status that shows the result.
+//! Both read the same files from a warm cache, and write to the same file system. A copy counts as done when it is on
+//! the standby's disk, so rsync is followed by `sync -f`. Its time without the sync is also shown. Postroad is timed
+//! from the command until the status shows the result.
 
 mod backups;
 mod database;
@@ -30,10 +30,10 @@ const STANDBY: usize = 2;
 
 const MB: f64 = 1e6;
 
-/// The seconds between copies while they are measured.
+/// The interval between copies during a measurement, in seconds.
 const OFTEN: u32 = 10;
 
-/// A copy with a longer pause than the goal is to be measured, and not to be given up.
+/// The high pause limit lets a copy that exceeds the pause goal be measured instead of aborted.
 const SETTINGS: &str = "--copy-every 3600 --max-pause 10 --prove-after 1";
 
 /// Far longer than the largest copy takes.
@@ -62,12 +62,12 @@ pub(crate) fn run(is_named: impl Fn(&str) -> bool) {
     report.finish();
 }
 
-/// New nodes, whose peaks of memory belong to one measurement, and an sshd on the standby's host.
+/// Fresh nodes, so that their peak memory reflects one measurement, and an sshd on the standby's host.
 struct Pair {
     fleet: DataHosts,
 }
 
-/// The seconds of one rsync, without and with the sync after it.
+/// The duration of one rsync in seconds, without and with the subsequent sync.
 struct Rsync {
     written: f64,
     synced: f64,
@@ -88,7 +88,7 @@ impl Pair {
         Self { fleet }
     }
 
-    /// Runs lines of a shell on a host, for as long as they take, and returns their output.
+    /// Runs a shell script on a host without a timeout, and returns its output.
     fn shell(&self, host: usize, script: &str) -> String {
         let output = self.fleet.bed.engine(host).command("bash").args(["-ec", script]).output().unwrap();
         assert!(output.status.success(), "{script}: {}", String::from_utf8_lossy(&output.stderr));
@@ -99,7 +99,7 @@ impl Pair {
         self.fleet.hosts().say(0, &format!("workload {line}")).done();
     }
 
-    /// Does something, and waits for the next copy. Returns that copy's status.
+    /// Runs `work`, waits for the next copy, and returns that copy's status.
     fn copy_after(&self, work: impl FnOnce()) -> Value {
         let data = || self.fleet.hosts().say(0, "workload show app").json["data"]["status"]["data"].take();
         let (before, began) = (data()["copy"]["counter"].as_u64(), Instant::now());
@@ -122,20 +122,20 @@ impl Pair {
             keys.display()
         );
         let began = Instant::now();
-        // The status 24 says that files of a running database have vanished.
+        // Exit status 24 means that files vanished, which is normal for a running database.
         self.shell(OWNER, &format!("rsync -aHAXS --delete -e '{ssh}' {DATA}/ {address}:/srv/rsync || [ $? = 24 ]"));
         let written = began.elapsed().as_secs_f64();
         self.shell(STANDBY, "sync -f /srv");
         Rsync { written, synced: began.elapsed().as_secs_f64() }
     }
 
-    /// All bytes that have come over the standby's cable.
+    /// The total number of bytes that the standby's network interface has received.
     fn received(&self) -> f64 {
         let devices = fs::read_to_string(format!("/proc/{}/net/dev", self.fleet.bed.engine(STANDBY).host_pid()));
         number_after(&devices.unwrap(), "eth0:")
     }
 
-    /// The greater peak of resident memory of the two nodes, in MB.
+    /// The higher of the two nodes' peak resident memory, in MB.
     fn peak_memory(&self) -> f64 {
         let peak = |host| {
             let status =

@@ -1,4 +1,4 @@
-//! Backups by real restic to a directory, and restores from them with Postroad and without it.
+//! Tests backups to a directory with real restic, and restoring them with and without Postroad.
 
 use std::{
     fs,
@@ -21,9 +21,9 @@ const APP: &str = "#!/bin/sh\necho $$ >>/srv/starts\nexec sleep 1000\n";
 struct BackedUp {
     fleet: DataHosts,
     storage: Storage,
-    /// The host of the data.
+    /// The host that owns the data.
     owner: usize,
-    /// What `backups set` has answered.
+    /// The response to `backups set`.
     page: Value,
 }
 
@@ -77,7 +77,7 @@ impl BackedUp {
     }
 }
 
-/// What a command prints, which has to succeed.
+/// Runs a command that must succeed, and returns its output.
 #[track_caller]
 fn output(command: &mut Command) -> Vec<u8> {
     let output = command.output().unwrap();

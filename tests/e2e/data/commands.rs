@@ -1,4 +1,4 @@
-//! What the commands for data refuse, ask and print.
+//! Tests the errors, prompts and output of the commands for workload data.
 
 use std::fs;
 
@@ -10,7 +10,7 @@ use serde_json::json;
 
 const WRITER: &str = "#!/bin/sh\nwhile :; do date >>/srv/data/log; sleep 0.2; done\n";
 
-/// Asserts that a command succeeds, and prints these parts for people, in this order.
+/// Asserts that a command succeeds, and that its human-readable output contains these parts in order.
 #[track_caller]
 pub(super) fn prints(hosts: &Hosts, line: &str, parts: &[&str]) {
     let output = hosts.command(0, &line.split_whitespace().collect::<Vec<_>>()).output().unwrap();
@@ -40,7 +40,7 @@ fn a_workload_gets_a_standby_and_moves_by_the_commands_that_are_suggested() {
     let refused = hosts.say(0, "workload move app par-1");
     let hint = refused.json["error"]["hint"].as_str().unwrap();
     assert!(hint.ends_with("postroad workload set app --on par-1"), "{hint}");
-    // The console writes a list of nodes in this way. The real change below proves that the trial has changed nothing.
+    // The console writes node lists in this form. The real change below proves that the dry run changed nothing.
     let plan =
         ["would change", "+ on par-1", "no replica has to move", "needs a promotion", "would pause it for about"];
     prints(hosts, "workload set app --on any --on par-1 --on fra-1 --dry-run", &plan);
@@ -63,7 +63,8 @@ fn a_workload_gets_a_standby_and_moves_by_the_commands_that_are_suggested() {
     hosts.say(0, "workload data app --discard par-1 --yes").failed(3, "DATA_IN_THE_WAY");
     hosts.say(0, "workload disable app --on fra-1 --yes").failed(3, "DATA_IN_THE_WAY");
 
-    // A speed that was chosen survives the files, although it is the default of other workloads.
+    // An explicitly chosen speed survives a round trip through the files, although it is the default for other
+    // workloads.
     let set = "workload set app --failover fast --copy-every 60 --max-pause 0.25 --promote-after 600 --max-loss 900";
     let spec = hosts.say(0, set).done()["spec"].clone();
     assert_eq!((&spec["failover"], &spec["data"]["max_pause_ms"]), (&json!("fast"), &json!(250)));

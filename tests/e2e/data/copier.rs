@@ -1,4 +1,4 @@
-//! The copier on real directories, without a cluster.
+//! Tests the copier on real directories, without a cluster.
 
 mod bed;
 mod earlier;
@@ -46,7 +46,7 @@ fn moving(bed: &CopierBed) -> Sending {
     Sending { ending: Ending::Move { id: 3, stopped: Box::pin(async { Ok(()) }) }, ..bed.sending() }
 }
 
-/// The calls that a host makes from now on, as `open data/file` or `write own/record`.
+/// Records the calls that a host makes from now on, such as `open data/file` or `write own/record`.
 fn calls(host: &Host) -> Arc<Mutex<Vec<String>>> {
     let calls = Arc::new(Mutex::new(Vec::new()));
     let noted = calls.clone();
@@ -91,7 +91,7 @@ async fn a_copy_keeps_all_metadata_and_any_name() {
     mode("first", 0o755);
     if has_attributes {
         removexattr(data.join("first"), "user.one").unwrap();
-        // A default access list of owner, group and others, which only a directory can have.
+        // A default ACL for owner, group and others, which only a directory can have.
         let list = [2, 0x7_0001, u32::MAX, 0x5_0004, u32::MAX, 0x5_0020, u32::MAX].map(u32::to_le_bytes);
         setxattr(&data, "system.posix_acl_default", list.as_flattened(), XattrFlags::empty()).unwrap();
         setxattr(&data, "user.two", b"2", XattrFlags::empty()).unwrap();
@@ -146,7 +146,7 @@ async fn unchanged_files_are_walked_once_and_neither_read_nor_frozen() {
         calls.retain(|call| {
             !["about", "open own", "write own/next", "write own/record"].iter().any(|it| call.starts_with(it))
         });
-        // An owner that has waited long for the standby walks again.
+        // An owner that waited a long time for the standby walks the tree again.
         if began.elapsed() > Duration::from_secs(2) {
             calls.dedup();
         }
@@ -185,7 +185,7 @@ async fn a_pause_that_is_broken_or_too_long_gives_no_generation() {
 
     let pauses = bed.pauses.clone();
     bed.owner.watched.hook(move |_, _| {
-        // The disk answers only after the thaw.
+        // The disk responds only after the thaw.
         while pauses.is_frozen.load(Relaxed) {
             tick();
         }
@@ -206,7 +206,7 @@ async fn no_disk_is_filled_and_a_full_owner_can_still_move() {
     bed.standby.watched.free.store(8_000_000, Relaxed);
     let (first, before) = (bed.copy().await, bed.standby.picture());
 
-    // The journal would fit, but not together with what it adds.
+    // The journal would fit, but not together with the data that it adds.
     bed.owner.write("data/more", noise(2, 30));
     assert!(matches!(bed.try_copy(bed.sending()).await.0, Err(Error::NoRoom(_))));
     assert_eq!((bed.standby.stand_by(1).await.unwrap().copy, bed.standby.picture()), (Some(first), before));
@@ -312,7 +312,7 @@ async fn a_damaged_block_of_the_standby_is_not_used_for_another_file() {
     bed.copy().await;
     bed.standby.watched.is_rotten.store(true, Relaxed);
     fs::rename(bed.owner.path("data/file"), bed.owner.path("data/renamed")).unwrap();
-    // A file that only gets another name is not read.
+    // A file that is only renamed is not read.
     overwrite(&bed.owner.path("data/renamed"), 3 * BLOCK, b"more");
     assert!(bed.try_copy(bed.sending()).await.0.unwrap_err().to_string().contains("damaged"));
     assert_eq!(bed.copy().await.sent / BLOCK, 1);

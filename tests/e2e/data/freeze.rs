@@ -1,4 +1,4 @@
-//! Real keepers freeze their replicas: all of a replica stands still, and whatever fails, it runs again in time.
+//! Tests that real keepers freeze every process of a replica, and that the replica resumes in time after any failure.
 
 use std::{
     collections::BTreeMap,
@@ -38,10 +38,10 @@ use serde_json::{Value, json};
 use tempfile::TempDir;
 use tokio::runtime::Runtime;
 
-/// Ends a wait that would fail anyway.
+/// The timeout for a wait that would otherwise never finish.
 const PATIENCE: Duration = Duration::from_secs(30);
 
-/// A freeze that no test waits for, and one that some do.
+/// A freeze duration that no test waits out, and a duration that some tests do.
 const LONG: Duration = Duration::from_mins(10);
 const SHORT: Duration = Duration::from_secs(2);
 
@@ -61,7 +61,7 @@ struct Host {
     /// Where cgroup v2 is mounted.
     cgroups: PathBuf,
     keeper: Option<Pid>,
-    /// Programs in cgroups of their own, as an engine runs containers.
+    /// Programs in their own cgroups, which is how an engine runs containers.
     containers: Vec<(Child, PathBuf)>,
 }
 
@@ -80,7 +80,7 @@ impl Host {
         self.directory.path().join(name)
     }
 
-    /// A script that writes to this file all the time, from a second process.
+    /// Returns a script that continuously writes to this file from a second process.
     fn writer(&self, file: &str) -> String {
         let (file, last) = (self.path(file), self.path("last-words"));
         let (file, last) = (file.display(), last.display());
@@ -128,7 +128,7 @@ impl Host {
         (replica, group)
     }
 
-    /// Has a keeper hold an original whose containers write to these files.
+    /// Makes a keeper hold an original whose containers write to these files.
     fn adopt(&mut self, node: &Runtime, files: &[&str], is_tied: bool) -> Arc<dyn FenceHandle> {
         static NUMBER: AtomicU32 = AtomicU32::new(0);
         let mut processes = Vec::new();
@@ -251,7 +251,7 @@ fn all_containers_of_a_tied_original_freeze_and_one_that_was_paused_stays_so() {
     switch(&paused, "0");
     assert!(node.block_on(original.thaw()).is_err());
 
-    // The freezer of version 1 keeps a process in the kernel, as a disk that hangs does.
+    // The cgroup v1 freezer keeps a process stuck in the kernel, as a hung disk does.
     let trap = Path::new("/sys/fs/cgroup/freezer").join(format!("postroad-test-{}", std::process::id()));
     if fs::create_dir(&trap).is_ok() {
         fs::write(trap.join("cgroup.procs"), host.containers[0].0.id().to_string()).unwrap();
@@ -273,7 +273,7 @@ fn a_replica_without_a_cgroup_or_with_an_earlier_keeper_is_refused_with_a_next_s
 
     let mut record = host.record("workloads");
     record.as_object_mut().unwrap().remove("takes_pauses").unwrap();
-    // Nothing is killed for a record of another boot.
+    // A record from another boot must not cause anything to be killed.
     record["boot"] = json!("another");
     let earlier = tempfile::tempdir().unwrap();
     let replicas = Replicas::open(earlier.path(), paths::program()).unwrap();

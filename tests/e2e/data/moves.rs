@@ -1,4 +1,4 @@
-//! The data of a process is copied, moved and promoted between real nodes.
+//! Tests copying, moving and promoting the data of a process between real nodes.
 
 use std::fs;
 
@@ -8,7 +8,8 @@ use serde_json::Value;
 const FRA: usize = 1;
 const PAR: usize = 2;
 
-/// Counts in its data, and notes each number beside it, where no copy reaches. It stops only while /srv/hold is missing.
+/// Writes a counter to its data, and logs each number outside the data, where it is not copied. It does not stop while
+/// /srv/hold exists.
 const COUNTER: &str = "#!/bin/sh
 trap 'while [ -e /srv/hold ]; do sleep 0.1; done; exit 0' TERM
 count=$(cat /srv/data/log 2>/dev/null | wc -l)
@@ -20,7 +21,7 @@ while :; do
 done
 ";
 
-/// Ends when /srv/go is there.
+/// Exits once /srv/go exists.
 const MIGRATION: &str = "#!/bin/sh
 touch /srv/data/begun
 until [ -e /srv/go ]; do sleep 0.1; done
@@ -70,7 +71,7 @@ fn a_move_keeps_every_write_and_a_cancelled_one_leaves_the_workload_where_it_was
     assert_eq!(data(&fleet, |data| data["change"].is_null())["owner"], "fra-1");
     assert!(numbers(&fleet, PAR, "written").is_empty());
 
-    // A one-off is frozen for copies. A move waits for it, and outlasts a reload of the other node.
+    // A one-off command is frozen for copies. A move waits for it, and survives a reload of the other node.
     let migrate = fleet.program("migrate", MIGRATION);
     let migrating = fleet.hosts().begin(0, &format!("workload run app -- {migrate}"));
     fleet.bed.eventually("a copy is made beside the one-off", || fleet.data(PAR).join("begun").exists());
@@ -83,13 +84,13 @@ fn a_move_keeps_every_write_and_a_cancelled_one_leaves_the_workload_where_it_was
     assert!(fleet.data(PAR).join("ended").exists());
     await_writes(&fleet, PAR);
 
-    // With this much data, the way back begins with an ordinary copy.
+    // With this much data, the move back starts with an ordinary copy.
     fs::File::create(fleet.data(PAR).join("sparse")).unwrap().set_len(300 << 20).unwrap();
     data(&fleet, |data| data["copy"]["bytes"].as_u64() > Some(300 << 20));
     fleet.hosts().say(PAR, "node reload").done();
     fleet.hosts().say(0, "workload move app fra-1").done();
     await_writes(&fleet, FRA);
-    // A write that was lost, or two replicas at once, would have used a number twice.
+    // A lost write, or two concurrent replicas, would have used a number twice.
     let mut written = [numbers(&fleet, FRA, "written"), numbers(&fleet, PAR, "written")].concat();
     let (count, kept) = (written.len(), numbers(&fleet, FRA, "data"));
     written.sort_unstable();
@@ -97,7 +98,7 @@ fn a_move_keeps_every_write_and_a_cancelled_one_leaves_the_workload_where_it_was
     assert_eq!(written.len(), count);
     assert!(kept.len() >= count && kept.iter().copied().eq(1..=kept.len()), "{kept:?}");
 
-    // A directory that is replaced while the node runs gets no replica, and is never copied.
+    // If the directory is replaced while the node is running, no replica starts on it and it is never copied.
     fleet.hosts().say(0, "workload stop app").done();
     let (live, aside) = (fleet.data(FRA), fleet.data(FRA).with_file_name("aside"));
     fs::rename(&live, &aside).unwrap();
@@ -133,7 +134,7 @@ fn a_promoted_standby_goes_on_from_its_copy_and_the_old_owner_keeps_its_data_unt
     fleet.bed.eventually("it gets the new owner's data", || numbers(&fleet, FRA, "data").len() > left.0.len());
     assert_eq!(numbers(&fleet, FRA, "written"), left.1);
 
-    // An owner that returns with an empty directory neither starts nor empties its standby.
+    // An owner that returns with an empty directory neither starts the workload nor empties its standby.
     fleet.kill(PAR);
     fleet.wipe(PAR);
     fleet.create_data(PAR);

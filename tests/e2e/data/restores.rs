@@ -1,4 +1,4 @@
-//! Mistakes and accidents that would destroy the only good copy, and the commands that return to it.
+//! Tests mistakes and accidents that could destroy the only good copy, and the commands that restore that copy.
 
 use std::{fs, thread::sleep, time::Duration};
 
@@ -71,7 +71,7 @@ fn emptied_data_raises_an_alert_and_one_command_returns_to_the_held_copy() {
     hosts.say(0, &format!("{restore} --yes")).done();
     assert_eq!(texts(&data), whole);
 
-    // The standby may have held another copy during the undo, which it has reported once it has this one.
+    // The standby may have held another copy during the undo. It will have reported that copy once it has this one.
     fs::write(data.join("later"), "2").unwrap();
     await_copy_of(&fleet, 5);
     hosts.say(0, "workload data app --release").failed(3, "NOT_CONFIRMED");
@@ -119,7 +119,7 @@ fn an_owner_that_was_set_back_overwrites_nothing_until_the_operator_chooses() {
     let newest = texts(&fleet.data(FRA));
     await_copy_of(&fleet, 5);
 
-    // The directory keeps its inode, as it does in a snapshot of the whole disk.
+    // The directory keeps its inode, as it would in a snapshot of the whole disk.
     fleet.kill(FRA);
     fs::remove_file(fleet.data(FRA).join("newer")).unwrap();
     for (path, bytes) in snapshot {
@@ -128,7 +128,7 @@ fn an_owner_that_was_set_back_overwrites_nothing_until_the_operator_chooses() {
     fleet.revive(FRA);
     let hosts = fleet.hosts();
     hosts.until(0, "status", |status| problem(status, "WORKLOAD_DATA_LOST").is_some());
-    // The owner tries again meanwhile.
+    // The owner retries in the meantime.
     sleep(Duration::from_secs(5));
     assert_eq!(texts(&fleet.data(PAR)), newest);
 

@@ -1,4 +1,4 @@
-//! What the commands say of a standby whose copy is fresh, and which would not bring the workload back.
+//! Tests what the commands report about a standby that has a fresh copy, but could not start the workload.
 
 use std::{
     fs::{self, Permissions},
@@ -67,7 +67,7 @@ fn a_promotion_says_beforehand_what_the_standby_lacks_and_goes_on_without_a_newe
     let question = fleet.hosts().say(0, "workload promote app").failed(3, "NOT_CONFIRMED");
     assert!(question.contains("nothing in /srv/more") && question.contains("stays down until par-1"), "{question}");
 
-    // The command of an earlier release sends this order, and says nothing of the directory.
+    // The CLI of an earlier release sends this order without mentioning the directory.
     let client = Client::new(fleet.hosts().path("data-0/api.sock"), String::new());
     let name: Name = "app".parse().unwrap();
     let order = WorkloadDataOrder::Promote { node: None };
@@ -95,7 +95,7 @@ fn a_node_starts_again_after_it_has_got_a_copy_in_its_data_directory() {
     hosts.say(2, "node reload").done();
     assert_eq!(fs::metadata(&mounts).unwrap().mode() & 0o777, 0o700);
 
-    // Release 0.3.0 leaves it so.
+    // Release 0.3.0 leaves the directory with this mode.
     fs::set_permissions(&mounts, Permissions::from_mode(0o755)).unwrap();
     hosts.say(2, "node reload").done();
 }

@@ -1,4 +1,4 @@
-//! What people and programs see of a workload's data: its JSON, its metrics, the console, and the alert for a stale copy.
+//! Tests how a workload's data is reported: in JSON, in metrics, in the console, and by the alert for a stale copy.
 
 use std::{fs, os::unix::fs::PermissionsExt as _};
 
@@ -11,7 +11,7 @@ use postroad_test_support::{
 use rustix::process::Signal;
 use serde_json::{Value, json};
 
-/// The control node has a network of its own, so this port is free there.
+/// The control node has its own network namespace, so this port is free there.
 const CONSOLE: &str = "127.0.0.1:7481";
 
 const NOW: WallTime = WallTime(1_000_000);
@@ -32,7 +32,7 @@ fn the_copy_is_shown_everywhere_and_a_stale_one_is_an_alert() {
     let flags = format!("--data-in {DATA} --on fra-1 --on par-1 --copy-every 2 --max-pause 20 --detach");
     fleet.hosts().say(0, &format!("workload add app --run {run} {flags}")).done();
 
-    // The standby is no control node, and answers all the same.
+    // The standby responds although it is not a control node.
     let has_copy = |it: &Value| it["status"]["state"] == "running" && it["status"]["data"]["copy"].is_object();
     let shown = fleet.hosts().until(2, "workload show app", has_copy);
     let (status, data) = (&shown["status"], &shown["status"]["data"]);
@@ -54,7 +54,7 @@ fn the_copy_is_shown_everywhere_and_a_stale_one_is_an_alert() {
     });
     fleet.hosts().say(0, "workload promote app --yes").failed(3, "DATA_OWNER_ANSWERS");
 
-    // The owner knows the age while the standby is silent.
+    // The owner knows the copy's age even while the standby is unreachable.
     fleet.kill(2);
     let is_stale = |it: &Value| {
         it["code"] == "WORKLOAD_COPY_STALE"
@@ -67,7 +67,7 @@ fn the_copy_is_shown_everywhere_and_a_stale_one_is_an_alert() {
     assert_eq!(fleet.hosts().say(0, "workload show app").done()["status"]["state"], "running");
 }
 
-/// A workload without a replica, whose owner is a and whose standby b has a copy, after changes of its data's state.
+/// A workload without a replica, whose owner is a and whose standby b has a copy. `change` overrides its data status.
 fn workload(state: &str, change: &Value) -> WorkloadStatus {
     let mut data = json!({ "owner": "a", "standby": "b", "copy": { "age_seconds": 200 }, "copy_every_seconds": 60 });
     data.as_object_mut().unwrap().extend(change.as_object().unwrap().clone());

@@ -1,4 +1,4 @@
-//! A new cluster restores the backups that earlier releases made. `tests/fixtures/README.md` describes them.
+//! Tests that a new cluster restores backups made by earlier releases. `tests/fixtures/README.md` describes them.
 
 use std::{fs, path::Path, process::Command};
 

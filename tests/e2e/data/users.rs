@@ -1,4 +1,4 @@
-//! The copier keeps to what a host's own configuration allows. Each host's `/srv` is a temporary directory.
+//! Tests that the copier stays within what a host's configuration allows. Each host's `/srv` is a temporary directory.
 
 use std::{
     fs::{self, Permissions},
@@ -22,7 +22,7 @@ fn allow_only_nobody(fleet: &DataHosts, host: usize) {
     fleet.hosts().say(host, "node reload").done();
 }
 
-/// Runs a process of nobody's on fra-1, and waits until par-1 has a copy that was made with root's rights.
+/// Runs a process as `nobody` on fra-1, and waits until par-1 has a copy that was made with root privileges.
 fn copy_without_limits(fleet: &DataHosts) {
     let run = fleet.program("app", "#!/bin/sh\nmktemp -p /srv/data\nexec sleep 1000\n");
     let options = "--user nobody --on fra-1 --on par-1 --copy-every 2 --max-pause 10";

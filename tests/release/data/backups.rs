@@ -1,4 +1,4 @@
-//! Backups that outlast their cluster, and a storage that is full.
+//! Tests backups that outlive their cluster, and backup storage that is full.
 
 use std::fs;
 

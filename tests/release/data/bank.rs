@@ -1,4 +1,4 @@
-//! A Compose project with four databases and mapped files under writes. `bank.py` is its program.
+//! A Compose project with four databases and memory-mapped files under write load. `bank.py` is its program.
 
 use std::{
     collections::BTreeMap,
@@ -25,17 +25,17 @@ use tar::{Builder, EntryType, Header};
 
 use super::disk;
 
-/// The host that has the data at first, and its standby. Commands and checks run on host 0.
+/// The host that initially has the data, and its standby. Commands and checks run on host 0.
 pub(super) const FIRST: usize = 1;
 pub(super) const SECOND: usize = 2;
 
-/// In the order in which a round is committed.
+/// The stores, in the order in which a round is committed.
 pub(super) const STORES: [&str; 6] = ["postgres", "mariadb", "sqlite", "redis", "mapped", "unsynced"];
 
-/// The file that a standby has from the end of a copy until that is applied.
+/// The file that exists on a standby from the end of a copy until the copy is applied.
 pub(super) const JOURNAL: &str = "journal";
 
-/// The programs are this machine's, so that no image of a gigabyte has to be made. Redis has its image's anonymous volume.
+/// Uses this machine's programs, to avoid building a gigabyte-sized image. Redis uses its image's anonymous volume.
 const PROJECT: &str = "name: bank
 x-common: &common { image: 'bank:1', restart: unless-stopped }
 services:
@@ -52,7 +52,7 @@ volumes: { postgres: , mariadb: , mapped: }
 
 pub(super) struct Bank {
     pub(super) bed: EngineBed,
-    /// Where [`FIRST`] has the directory of each store.
+    /// The directory of each store on [`FIRST`].
     pub(super) sources: BTreeMap<String, String>,
 }
 
@@ -61,7 +61,7 @@ pub(super) struct Bank {
 pub(super) struct Found(pub(super) Value);
 
 impl Found {
-    /// The last round that all stores have, if each is intact and they show one moment.
+    /// Returns the last round that all stores have, if all are intact and consistent with a single point in time.
     pub(super) fn moment(&self) -> Option<u64> {
         let rounds: Vec<u64> = STORES.iter().map(|store| self.0[store].as_u64()).collect::<Option<_>>()?;
         let last = *rounds.last()?;
@@ -77,7 +77,7 @@ impl Found {
 /// A start of the writer.
 #[derive(Debug)]
 pub(super) struct Start {
-    /// The last round that was acknowledged before it.
+    /// The last round that was acknowledged before this start.
     pub(super) acknowledged: u64,
     pub(super) found: Found,
 }
@@ -103,19 +103,19 @@ pub(super) fn image() -> Image {
         .set("Entrypoint", json!(["python3", "/bank.py"]))
 }
 
-/// The size, time of change and name of everything in these directories.
+/// Returns the size, change time and name of everything in these directories.
 pub(super) fn stamps(directories: &[PathBuf]) -> String {
     let found = Command::new("find").args(directories).args(["-printf", "%s %C@ %P\n"]).output().unwrap();
     String::from_utf8_lossy(&found.stdout).into_owned()
 }
 
 impl Bank {
-    /// Starts the project with Compose on [`FIRST`], and adopts it with these further flags.
+    /// Starts the project with Compose on [`FIRST`], and adopts it with these additional flags.
     pub(super) fn adopt(flags: &str) -> Option<Self> {
         Self::adopt_on(disk::setup(), flags)
     }
 
-    /// The same on hosts with other disks.
+    /// Like [`Self::adopt`], on hosts with different disks.
     pub(super) fn adopt_on(setup: Setup, flags: &str) -> Option<Self> {
         programs::find(&["losetup", "mariadbd", "mkfs.ext4", "pg_amcheck", "redis-check-aof"]).and(compose_tool())?;
         let modules = Command::new("/usr/bin/python3").args(["-c", "import psycopg2, pymysql, redis"]).output();
@@ -162,7 +162,7 @@ impl Bank {
         self.bed.hosts.say(0, "workload show bank").json["data"]["status"].take()
     }
 
-    /// Waits for a status of the data, and returns it.
+    /// Waits until the data status satisfies a condition, and returns that status.
     #[track_caller]
     pub(super) fn until(&self, what: &str, holds: impl Fn(&Value) -> bool) -> Value {
         let began = Instant::now();
@@ -176,20 +176,20 @@ impl Bank {
         }
     }
 
-    /// Waits for a later copy than the present one, and returns the status that has it.
+    /// Waits for a copy that is newer than the current copy, and returns the status that shows it.
     #[track_caller]
     pub(super) fn next_copy(&self) -> Value {
         let before = generation(&self.status()["data"]);
         self.until("there is a new copy", |data| generation(data) > before)
     }
 
-    /// The owner's host, and the other one.
+    /// Returns the owner's host and the other host.
     pub(super) fn hosts(&self) -> (usize, usize) {
         let data = self.until("no change is under way", |data| data["change"].is_null());
         if data["owner"] == node_name(FIRST) { (FIRST, SECOND) } else { (SECOND, FIRST) }
     }
 
-    /// What the writer has noted, on whichever host. No power cut reaches this file.
+    /// Returns the writer's log from all hosts. Power cuts do not affect this file.
     pub(super) fn log(&self) -> Vec<Value> {
         let text = fs::read_to_string(self.bed.hosts.path("bank/writes")).unwrap_or_default();
         let lines = text.split_inclusive('\n').filter(|line| line.ends_with('\n'));
@@ -200,7 +200,7 @@ impl Bank {
         self.log().iter().rev().find_map(Value::as_u64).unwrap_or(0)
     }
 
-    /// The starts of the writer. Between two of them, no second writer may have acknowledged anything.
+    /// Returns the writer's starts. Between two starts, no second writer may have acknowledged anything.
     pub(super) fn starts(&self) -> Vec<Start> {
         let (mut starts, mut acknowledged, mut is_new) = (Vec::new(), 0, true);
         for line in self.log() {
@@ -215,7 +215,7 @@ impl Bank {
         starts
     }
 
-    /// Waits until further rounds are acknowledged.
+    /// Waits until more rounds are acknowledged.
     #[track_caller]
     pub(super) fn goes_on(&self) {
         let (before, began) = (self.log().len(), Instant::now());
@@ -225,7 +225,7 @@ impl Bank {
         }
     }
 
-    /// How the test reaches the directory of each store on a host.
+    /// Returns the paths through which the test accesses each store's directory on a host.
     pub(super) fn directories(&self, host: usize) -> BTreeMap<String, PathBuf> {
         let [first, own] = [FIRST, host].map(|host| self.bed.engine(host).path("").display().to_string());
         let reach = |source: &String| disk::reach(&self.bed, host, source.replace(&first, &own));
@@ -258,7 +258,7 @@ impl Bank {
         self.check(&taken)
     }
 
-    /// Starts all stores on the directories in this one, and has them check themselves.
+    /// Starts all stores on the subdirectories of this directory, and runs their integrity checks.
     #[track_caller]
     pub(super) fn check(&self, directory: &Path) -> Found {
         let mounts = format!("--volume /usr:/usr:ro --volume {}:/data", directory.display());

@@ -1,4 +1,4 @@
-//! Copies and moves without an accident, and the same copier without a freeze.
+//! Tests copies and moves without faults, and what the same copier produces without a freeze.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -22,7 +22,7 @@ use postroad_test_support::engines::{engine::Setup, node_name};
 
 use super::bank::{Bank, FIRST, Found, SECOND, STORES};
 
-/// A busy machine needs the long pause.
+/// The high pause limit is needed on a busy machine.
 const FLAGS: &str = "--copy-every 1 --max-pause 10";
 
 fn rounds() -> usize {
@@ -43,7 +43,7 @@ fn each_copy_of_five_stores_is_intact_and_shows_one_moment() {
         let round = bank.check_standby(SECOND).whole();
         println!("round {round}: {copy}");
         assert!(round >= last, "round {round} follows {last}");
-        // The files may have been those of a copy that the status did not show yet.
+        // The files may have belonged to a copy that the status did not show yet.
         checked += usize::from(round > last);
         last = round;
     }
@@ -76,7 +76,7 @@ impl Freezer for NoFreeze {
     }
 }
 
-/// Reads these small stores as slowly as large ones are read, so that checkpoints fall into a pass.
+/// Reads these small stores as slowly as large stores would be read, so that checkpoints occur during a pass.
 #[derive(Debug)]
 struct SlowThreads;
 
@@ -89,7 +89,7 @@ impl Threads for SlowThreads {
     }
 }
 
-/// The copier resolves its roots, and so cannot reach them through the host's own mounts.
+/// The copier resolves its roots, so it cannot reach them through the host's own mounts.
 fn live_directories(bank: &Bank) -> BTreeMap<String, PathBuf> {
     let outside = |source: &str| match source.strip_prefix("/srv/") {
         Some(rest) => bank.bed.engine(FIRST).path("srv").join(rest),
@@ -98,7 +98,7 @@ fn live_directories(bank: &Bank) -> BTreeMap<String, PathBuf> {
     bank.sources.iter().map(|(store, source)| (store.clone(), outside(source))).collect()
 }
 
-/// Has the real copier copy the live data while the programs run on, and checks the result.
+/// Copies the live data with the real copier while the programs keep running, and checks the result.
 async fn copy_without_freeze(bank: &Bank) -> Result<Found, postroad_copier::Error> {
     let place = tempfile::tempdir().unwrap();
     let directory = |name: &str| {
@@ -135,7 +135,7 @@ async fn copy_without_freeze(bank: &Bank) -> Result<Found, postroad_copier::Erro
 async fn copies_without_a_freeze_fail_the_same_checks() {
     let setup = Setup { at_boot: Some("mkdir -p srv; mount --bind srv /srv"), ..Setup::default() };
     let Some(bank) = Bank::adopt_on(setup, "--copy-every 3600 --max-pause 10") else { return };
-    // The copier would otherwise give up when a file vanishes in its last pass.
+    // Otherwise the copier would abort when a file vanishes during its last pass.
     plant(Some(CopyFault::NoFreeze));
     let (mut damaged, mut torn) = (BTreeSet::new(), 0);
     for _ in 0..rounds() {

@@ -1,10 +1,10 @@
-//! Disks that forget what was not synced. A host has two images of ext4: one for its node, and one for its workloads.
+//! Disks that lose unsynced writes. Each host has two ext4 images: one for its node, and one for its workloads.
 
 use std::{fs, path::PathBuf, process::Command};
 
 use postroad_test_support::engines::{EngineBed, engine::Setup};
 
-/// The kernel lets go of an image some time after its host has ended, and would mount the dead file system again.
+/// The kernel releases an image only some time after its host has exited, and would remount the dead file system.
 const MOUNT: &str = r#"for disk in node work; do
     [ -e $disk.image ] || { truncate --size 8G $disk.image; mkfs.ext4 -q -E lazy_journal_init=1 $disk.image; }
     while [ -n "$(losetup --associated $disk.image)" ]; do sleep 0.05; done
@@ -14,22 +14,22 @@ node=../data-${PWD##*-}
 mkdir -p -m 700 node/node $node; mkdir -p work/volumes work/srv data/volumes; sync -f node work
 mount --bind node/node $node; mount --bind work/volumes data/volumes; mount --bind work/srv /srv"#;
 
-/// `EXT4_IOC_SHUTDOWN` with `EXT4_GOING_FLAGS_NOLOGFLUSH`: neither data nor the journal is written any more.
+/// Calls `EXT4_IOC_SHUTDOWN` with `EXT4_GOING_FLAGS_NOLOGFLUSH`, which stops all writes to the data and the journal.
 const SHUT_DOWN: &str = "import fcntl, os, struct, sys
 for path in sys.argv[1:]:
     fcntl.ioctl(os.open(path, os.O_RDONLY), 0x8004587D, struct.pack('I', 2))";
 
-/// A host with Docker whose volumes, `/srv` and node's directory are on such disks.
+/// A host with Docker whose volumes, `/srv` and node directory are on these disks.
 pub(super) fn setup() -> Setup {
     Setup { at_boot: Some(MOUNT), ..Setup::default() }
 }
 
-/// How the test reaches a file of a host that has power.
+/// Returns the path through which the test accesses a file on a powered-on host.
 pub(super) fn reach(bed: &EngineBed, host: usize, path: impl Into<PathBuf>) -> PathBuf {
     bed.engine(host).inside(path.into().to_str().unwrap())
 }
 
-/// The host stands still at once, so that none of its processes sees the disks fail. Then it loses all that is unsynced.
+/// Freezes the host first, so that none of its processes sees the disks fail. The host then loses all unsynced writes.
 pub(super) fn cut_power(bed: &mut EngineBed, host: usize) {
     let engine = bed.engine(host);
     fs::write(engine.inside("/sys/fs/cgroup/cgroup.freeze"), "1").unwrap();
@@ -42,13 +42,13 @@ pub(super) fn cut_power(bed: &mut EngineBed, host: usize) {
     bed.power_off(host);
 }
 
-/// Whether the last cut has lost the writes that were made just before it. A sync that was under way may have saved them.
+/// Whether the last power cut lost the writes made just before it. A sync in progress may have saved them.
 pub(super) fn has_lost_writes(bed: &EngineBed, host: usize) -> bool {
     let file = |disk| reach(bed, host, bed.engine(host).path(disk)).join("unsynced");
     ["node", "work"].into_iter().all(|disk| fs::read(file(disk)).unwrap_or_default().is_empty())
 }
 
-/// Gives a host that is off an empty disk for its workloads. Its engine still has its images and containers.
+/// Gives a powered-off host an empty disk for its workloads. Its engine keeps its images and containers.
 pub(super) fn replace(bed: &EngineBed, host: usize) {
     fs::remove_file(bed.engine(host).path("work.image")).unwrap();
 }

@@ -1,4 +1,4 @@
-//! Power cuts on either host, at each step of a copy and of a move.
+//! Tests power cuts on either host, at each step of a copy and of a move.
 
 use std::{
     fs,
@@ -14,10 +14,10 @@ use super::{
     disk,
 };
 
-/// A busy machine needs the long pause. The shorter lease saves 25 s after each cut of the owner.
+/// The high pause limit is needed on a busy machine. The shorter lease saves 25 s after each power cut on the owner.
 const FLAGS: &str = "--copy-every 3 --max-pause 10 --failover normal";
 
-/// How often a move is begun to catch a step that lasts for milliseconds.
+/// How many moves are attempted to catch a step that lasts only milliseconds.
 const TRIES: usize = 6;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -25,7 +25,7 @@ enum Step {
     /// The standby receives blocks while the replica runs.
     Receiving,
     Frozen,
-    /// The replica runs again, and the owner sends its spool.
+    /// The replica is running again, and the owner is sending its spool.
     Thawed,
     /// The standby has written its journal.
     Journaled,
@@ -33,7 +33,7 @@ enum Step {
     Applying,
     /// The status shows the new generation.
     Acknowledged,
-    /// The writer has ended, and the databases shut down.
+    /// The writer has exited, and the databases are shutting down.
     Stopping,
     /// The status shows the new owner.
     Committed,
@@ -41,7 +41,7 @@ enum Step {
     Started,
 }
 
-/// Whether processes are frozen there. The empty cgroups of a stopped original are frozen for good.
+/// Whether any process in this cgroup tree is frozen. The empty cgroups of a stopped original stay frozen permanently.
 fn is_frozen(group: &Path) -> bool {
     let inner = fs::read_dir(group).into_iter().flatten().flatten();
     let mut groups = inner.filter(|entry| entry.file_type().is_ok_and(|kind| kind.is_dir()));
@@ -49,7 +49,7 @@ fn is_frozen(group: &Path) -> bool {
         || groups.any(|entry| is_frozen(&entry.path()))
 }
 
-/// Waits until these steps have come one after another. False if the owner has changed before.
+/// Waits until these steps have occurred in order. Returns false if the owner changed first.
 fn await_steps(bank: &Bank, (owner, standby): (usize, usize), steps: &[Step], begin: impl FnOnce()) -> bool {
     let (before, starts) = (generation(&bank.status()["data"]), bank.starts().len());
     let groups = bank.bed.engine(owner).inside("/sys/fs/cgroup");
@@ -58,7 +58,7 @@ fn await_steps(bank: &Bank, (owner, standby): (usize, usize), steps: &[Step], be
     let written = |path: &Path| fs::metadata(path).and_then(|file| file.modified()).ok();
     let holds = |step: Step| match step {
         Step::Receiving => fs::metadata(&blocks).is_ok_and(|file| file.len() > 0) && !journal.exists(),
-        // The other freezes of a copy are over at once.
+        // The other freezes of a copy end immediately.
         Step::Frozen => (0..5).all(|_| {
             sleep(Duration::from_millis(4));
             is_frozen(&groups)
@@ -88,7 +88,7 @@ fn await_steps(bank: &Bank, (owner, standby): (usize, usize), steps: &[Step], be
     true
 }
 
-/// Each start has found every write that was acknowledged and synced.
+/// Asserts that each start found every write that was acknowledged and synced.
 #[track_caller]
 fn assert_nothing_is_lost(bank: &Bank) {
     for start in bank.starts() {
@@ -115,7 +115,7 @@ fn cut_copies(victim: usize) {
         let is_recorded = matches!(step, Step::Applying | Step::Acknowledged);
         let round = bank.check_standby(SECOND).whole() + u64::from(is_recorded);
         if step == Step::Acknowledged {
-            // The status may still lack the copy that was checked.
+            // The status may not show the checked copy yet.
             bank.next_copy();
         }
         assert!(await_steps(&bank, (FIRST, SECOND), steps, || ()));
@@ -123,7 +123,7 @@ fn cut_copies(victim: usize) {
         let known = generation(&bank.status()["data"]);
         if victim == SECOND {
             bank.goes_on();
-            // Without a cable, no later copy can hide what the cut has done.
+            // With the network disconnected, no later copy can hide the effects of the power cut.
             bank.bed.engine(SECOND).boot();
             bank.bed.hosts.start(SECOND);
         }

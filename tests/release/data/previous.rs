@@ -1,4 +1,4 @@
-//! Nodes of this release go on with the data and the copies of the previous release.
+//! Tests that nodes of this release keep working with the data and copies of the previous release.
 
 use std::{fs, os::unix::fs::MetadataExt as _};
 

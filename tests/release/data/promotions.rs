@@ -1,4 +1,4 @@
-//! Owners that return after a promotion or with an empty disk.
+//! Tests owners that return after a promotion or with an empty disk.
 
 use std::{fs, thread::sleep, time::Duration};
 
@@ -12,7 +12,7 @@ use super::{
 
 const FLAGS: &str = "--copy-every 3 --max-pause 10 --failover normal";
 
-/// Longer than an interval between copies, and than an engine needs to restart its containers.
+/// Longer than both the interval between copies and the time that an engine needs to restart its containers.
 const WATCHED: Duration = Duration::from_secs(8);
 
 fn names(list: &Value, host: usize) -> bool {
@@ -47,7 +47,7 @@ fn stays_stopped(bank: &Bank, host: usize) {
     }
 }
 
-/// After a discard the host is the standby, and gets a whole copy.
+/// After a discard, the host becomes the standby and receives a full copy.
 fn discard(bank: &Bank, host: usize) {
     let round = bank.acknowledged();
     bank.say(&format!("data bank --discard {} --yes", node_name(host))).done();
@@ -58,7 +58,7 @@ fn discard(bank: &Bank, host: usize) {
 #[test]
 fn a_replaced_owner_never_starts_again_with_its_data_or_without() {
     let Some(mut bank) = Bank::adopt(FLAGS) else { return };
-    // The adopted project gets its lease while it runs, and its keeper has to shorten its deadline for that.
+    // The adopted project gets its lease while it is running, so its keeper has to shorten its deadline.
     bank.until("the lease is confirmed", |_| {
         let status = bank.status();
         status["voters"][0].is_object() && status["reason"].is_null()
@@ -68,7 +68,7 @@ fn a_replaced_owner_never_starts_again_with_its_data_or_without() {
     cut(&mut bank, FIRST);
     promote(&bank, SECOND);
 
-    // At first it cannot hear that it was replaced.
+    // At first, the old owner cannot learn that it was replaced.
     bank.bed.engine(FIRST).boot();
     let stamps = bank.stamps(FIRST);
     bank.bed.hosts.start(FIRST);
@@ -104,7 +104,7 @@ fn an_owner_that_returns_empty_neither_starts_nor_overwrites_the_standby() {
     bank.until("the data is known to be lost", is_lost);
     stays_stopped(&bank, FIRST);
 
-    // Somebody makes the directories anew, and the node has lost its record of the data too.
+    // Someone recreates the directories, and the node has also lost its record of the data.
     bank.bed.hosts.signal(FIRST, rustix::process::Signal::TERM);
     fs::remove_dir_all(bank.copier(FIRST)).unwrap();
     for directory in bank.directories(FIRST).values() {

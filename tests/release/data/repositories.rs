@@ -1,4 +1,4 @@
-//! Repositories that are damaged or changed from outside, and backups of data that is no longer all there.
+//! Tests repositories that are damaged or modified externally, and backups of data that is partly missing.
 
 use std::{
     fs,
@@ -119,7 +119,7 @@ fn a_repair_deletes_only_the_backups_whose_data_is_gone_for_good() {
     let Some(site) = Site::start("restic") else { return };
     fs::remove_file(site.largest_pack()).unwrap();
     site.write_new_data();
-    // The first new backup is incomplete too, because its manifest equals the one in the lost pack.
+    // The first new backup is incomplete too, because its manifest is identical to the manifest in the lost pack.
     site.failed_backup("backups run app");
     let backup = site.failed_backup("backups run app");
     assert!(backup["failure"].is_null(), "{backup}");
@@ -233,7 +233,7 @@ fn an_upload_to_a_frozen_server_is_aborted_and_copies_continue() {
     hosts.say(0, &format!("workload add app --run {} --data-in {DATA} {options}", fleet.program("app", APP))).done();
     hosts.say(0, &storage.set_line()).done();
 
-    // The upload is slow enough to be under way when the server freezes.
+    // The upload is slow enough to still be in progress when the server freezes.
     let restic = programs::find(&["restic"]).unwrap().remove(0);
     let standby = fleet.bed.engine(2);
     let slow = format!(

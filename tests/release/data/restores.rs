@@ -1,4 +1,4 @@
-//! Power cuts on the owner, at each step of a restore.
+//! Tests power cuts on the owner at each step of a restore.
 
 use std::{
     fs::{self, File},
@@ -22,20 +22,20 @@ use super::disk;
 
 const OWNER: usize = 1;
 
-/// Notes the checksums of its files when it starts. It takes a second to stop. No power cut reaches NOTES.
+/// Logs the checksums of its files when it starts, and takes a second to stop. Power cuts do not affect NOTES.
 const APP: &str = "#!/bin/sh
 trap 'touch NOTES/stopping; sleep 1; exit 0' TERM
 sums=$(cksum /srv/data/*) && echo $sums >>NOTES/starts
 while :; do sleep 0.1; done
 ";
 
-/// Gives 40 MB of the data a new content, which does not compress.
+/// Overwrites 40 MB of the data with incompressible content.
 const FILL: &str = "for name in $(seq 10 29); do head -c 2000000 /dev/urandom >/srv/data/$name; done; sync -f /srv";
 
-/// More than the whole data, so that a vault of this size has a part of the fetched moment too.
+/// More than the size of the data, so a vault of this size also contains part of the fetched restore point.
 const BEYOND_PRESENT_BYTES: u64 = 55_000_000;
 
-/// The states of the host's errand, as they show from outside.
+/// The externally visible states of the host's errand.
 #[derive(Clone, Copy, Debug)]
 enum Step {
     Opening,
@@ -102,7 +102,7 @@ impl Owner {
         bytes
     }
 
-    /// Begins a restore by `begin`, and returns what that has returned once the restore has come to this step.
+    /// Starts a restore with `begin`, waits until it reaches this step, and returns the result of `begin`.
     fn await_step<T>(&self, step: Step, begin: impl FnOnce() -> T) -> T {
         let first = self.first_bytes("10");
         let last = self.first_bytes("29");
@@ -132,7 +132,7 @@ fn a_restore_ends_and_can_be_undone_whenever_the_owner_loses_power() {
     let Some(mut owner) = Owner::start() else { return };
     let earlier = owner.sums();
     owner.await_start_on(&earlier);
-    // The first copy keeps its id when it becomes an earlier one.
+    // The first copy keeps its ID when it becomes an earlier copy.
     let moment = await_moment(&owner.bed.hosts, "app", "newest-copy");
     owner.bed.engine(OWNER).run(FILL);
     let later = owner.sums();

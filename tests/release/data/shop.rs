@@ -1,4 +1,4 @@
-//! Django with PostgreSQL and uploads under writes loses a table, and is restored. `shop.py` is its program.
+//! A Django site with PostgreSQL and uploads loses a table under write load, and is restored. `shop.py` is its program.
 
 use std::{fs, ops::RangeInclusive, process::Command};
 
@@ -16,7 +16,7 @@ use serde_json::{Value, json};
 
 use super::bank::{FIRST, generation, image};
 
-/// The bank's image runs PostgreSQL. The programs are this machine's.
+/// PostgreSQL runs in the bank's image. The programs come from this machine.
 const PROJECT: &str = "name: shop
 x-common: &common { image: 'shop:1', restart: unless-stopped }
 services:
@@ -29,7 +29,7 @@ services:
 volumes: { postgres: }
 ";
 
-/// After this many orders, every upload of the time before is deleted.
+/// After this many orders, all earlier uploads have been deleted.
 const TURNOVER: usize = 25;
 
 struct Shop {
@@ -84,14 +84,15 @@ impl Shop {
         self.bed.eventually("orders are added", || self.log().len() > before + TURNOVER);
     }
 
-    /// Drops the table, lets that reach the standby, and restores a moment that has one of these as its newest order.
+    /// Drops the table, waits until the standby has that change, and restores a restore point whose newest order is in
+    /// the range `newest`.
     #[track_caller]
     fn drop_table_and_restore(&self, moment: &str, newest: RangeInclusive<u64>) {
         self.await_turnover();
-        // An engine runs no command in an original during a pause.
+        // An engine cannot run a command in an original while it is paused.
         let line = "workload exec shop --service web -- python3 /shop.py drop";
         self.bed.hosts.until(0, line, |ended| ended["exit_code"] == 0);
-        // The first of these copies may have begun before the drop.
+        // The first of these copies may have started before the drop.
         for _ in 0..2 {
             let before = generation(&self.say("workload data shop"));
             self.bed.hosts.until(0, "workload data shop", |data| generation(data) > before);
@@ -113,7 +114,7 @@ fn after_a_dropped_table_each_restored_row_has_its_upload() {
     let Some(storage) = Storage::bucket(hosts) else { return };
     shop.await_turnover();
 
-    // An order may be stored and not yet logged, so each range has one more.
+    // An order may be stored but not logged yet, so each range includes one more order.
     let before = shop.newest_order();
     let flags = format!("--mount {}=host --copy-every 3 --max-pause 10", hosts.path("shop").display());
     shop.say(&format!("workload adopt shop --on fra-1 --on par-1 {flags} --prove-after 1 --yes"));

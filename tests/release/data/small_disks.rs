@@ -1,4 +1,4 @@
-//! Hosts whose node directory is on a disk that is too small for the data.
+//! Tests hosts whose node directory is on a disk that is too small for the data.
 
 use postroad_test_support::{
     backups::Storage,
@@ -80,7 +80,7 @@ fn a_copy_is_restored_through_the_disk_of_the_data_also_after_that_disk_was_empt
     hosts.say(0, &format!("workload restore app --at {earlier} --yes")).done();
     owner.run("cmp /srv/first /srv/data/ledger");
 
-    // The copy from before the restore is lost, and the next restore must not count on its blocks.
+    // The copy from before the restore is lost, and the next restore must not rely on its blocks.
     let lost = await_moment(hosts, "app", "before-restore");
     owner.run("rm -r /srv/.postroad-staging-*");
     hosts.say(0, &format!("workload restore app --at {earlier} --yes")).done();
@@ -92,7 +92,7 @@ fn a_copy_is_restored_through_the_disk_of_the_data_also_after_that_disk_was_empt
 fn without_space_on_any_disk_status_warns_and_a_restore_states_the_shortfall() {
     let Some(fleet) = start(3) else { return };
     let hosts = fleet.hosts();
-    // The data is a mount point, so its disk has no place outside the data.
+    // The data is a mount point, so its disk has no location outside the data.
     let script = "mkdir /srv/data; mount --bind /srv/data /srv/data; head -c 90000000 /dev/urandom >/srv/data/ledger";
     fleet.bed.engine(FRA).run(script);
     add_workload(&fleet, STANDBY);
@@ -119,7 +119,7 @@ fn a_standby_reports_that_a_promotion_would_drop_its_held_copy_and_then_drops_it
         |shown: &Value| find_copy(shown, "id", &held).is_some_and(|copy| copy["is_dropped_by_promotion"] == true);
     assert!(!is_doomed(&fleet.hosts().say(0, "workload show app").done()));
 
-    // No copy follows the change of the free space.
+    // No copy is made after the free space changes.
     fleet.kill(FRA);
     fleet.bed.engine(PAR).run(&format!("head -c 40000000 /dev/zero >../data-{PAR}/filler"));
     let hosts = fleet.hosts();

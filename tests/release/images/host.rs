@@ -1,4 +1,4 @@
-//! The images of one host of a bed, without a node, and streams between such hosts that count their bytes.
+//! The images of one test host without a node, and streams between such hosts that count the bytes transferred.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -36,7 +36,7 @@ pub(super) struct Host<'a> {
 }
 
 impl<'a> Host<'a> {
-    /// A second one for the same number is the node after a restart.
+    /// Creating a second instance for the same host number simulates a node restart.
     pub(super) fn new(bed: &'a EngineBed, number: usize) -> Self {
         let engine = bed.engine(number);
         let search_path = format!("{}:/usr/bin:/bin", engine.path("bin").display()).into();
@@ -73,7 +73,7 @@ impl<'a> Host<'a> {
         pinned
     }
 
-    /// Without sources it only looks. Returns how many bytes they have sent.
+    /// Without sources, this only checks for the image. Returns how many bytes the sources sent.
     pub(super) fn ensure(&self, image: &PinnedImage, sources: Option<Vec<Source>>) -> Result<usize, EngineError> {
         let (wanted, sent) = (BTreeMap::from([(String::new(), image.clone())]), Arc::new(AtomicUsize::new(0)));
         let peers = sources.map(|sources| Peers { sources, sent: sent.clone() });
@@ -101,7 +101,7 @@ impl<'a> Host<'a> {
         self.run(async move |images| images.clean_up(&needed).await).unwrap();
     }
 
-    /// What the engine says of an image, or null.
+    /// Returns the engine's description of an image, or null.
     pub(super) fn inspect(&self, name: &str) -> Value {
         let (status, image) = self.engine.api("GET", &format!("/images/{name}/json"), &Value::Null);
         if status == 200 { image } else { Value::Null }
@@ -112,7 +112,7 @@ impl<'a> Host<'a> {
         self.inspect(&local_name(image))["Id"].as_str().expect("the image is there").to_owned()
     }
 
-    /// The ids and names of all images.
+    /// Returns the IDs and names of all images.
     pub(super) fn listing(&self) -> BTreeSet<String> {
         let (_, images) = self.engine.api("GET", "/images/json", &Value::Null);
         let mut listing = BTreeSet::new();
@@ -124,7 +124,7 @@ impl<'a> Host<'a> {
         listing
     }
 
-    /// The page of a web image, as a container of it reads it.
+    /// Returns the page of a web image, as read from inside a container.
     #[track_caller]
     pub(super) fn page(&self, image: &PinnedImage) -> String {
         self.engine
@@ -132,12 +132,12 @@ impl<'a> Host<'a> {
     }
 }
 
-/// Another host, as it answers this one.
+/// Another host that serves images to this host.
 #[derive(Clone, Debug)]
 pub(super) struct Source {
     images: Images,
     pub(super) allowed: Vec<PinnedImage>,
-    /// The position of a byte that it sends wrong.
+    /// The offset of a byte that it corrupts.
     pub(super) altered_byte: Option<usize>,
 }
 

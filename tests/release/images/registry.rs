@@ -1,4 +1,4 @@
-//! A private registry, which runs on a host of the bed.
+//! Tests with a private registry, which runs on one of the test hosts.
 
 use std::{collections::BTreeSet, fs, process::Child};
 
@@ -15,7 +15,7 @@ use serde_json::json;
 
 use super::{host::Host, setups};
 
-/// On host 0.
+/// The registry runs on host 0.
 pub(super) const REGISTRY: &str = "10.97.0.1:5000";
 
 /// The password of `ann` is `secret`.
@@ -103,7 +103,7 @@ fn images_come_from_a_private_registry_by_digest() {
     log_in(builder);
     push(builder, &Image::web(&name, "one"));
 
-    // A pin asks the registry each time, because it leaves no tag of the operator's behind.
+    // Pinning queries the registry every time, because it does not leave the operator's tag behind.
     let first = builder.pin(&name, None).unwrap();
     assert!(
         first.upstream.as_ref().is_some_and(|at| at.starts_with(&format!("{REGISTRY}/shop/web@sha256:"))),
@@ -125,7 +125,7 @@ fn images_come_from_a_private_registry_by_digest() {
         assert!(refusal.message.contains("docker-credential-bed is not in the node's PATH"), "{refusal:?}");
         assert_eq!(standby.listing(), BTreeSet::new(), "a failed pull changes nothing");
         standby.engine.install("docker-credential-bed", HELPER);
-        // The tag has moved on, and the registry comes before any host.
+        // The tag now points to another image, and the registry is preferred over other hosts.
         assert_eq!(standby.get(&first, builder), 0);
         assert_eq!(standby.page(&first), "one");
         assert_eq!(standby.pin(&name, None).as_ref(), Ok(&second), "on host {}", standby.number);
@@ -134,7 +134,7 @@ fn images_come_from_a_private_registry_by_digest() {
         assert_eq!(standby.listing(), BTreeSet::new(), "on host {}", standby.number);
     }
 
-    // While the registry is away a host waits for it, or gets the image from another host.
+    // While the registry is down, a host waits for it or gets the image from another host.
     drop(registry);
     for standby in standbys {
         assert_eq!(standby.ensure(&first, Some(vec![])).unwrap_err().kind, EngineErrorKind::Unavailable);
@@ -144,7 +144,7 @@ fn images_come_from_a_private_registry_by_digest() {
     for standby in standbys {
         assert_eq!(standby.ensure(&first, Some(vec![])), Ok(0));
         assert_eq!(standby.page(&first) + &standby.page(&second), "onetwo");
-        // The containerd store has left this image incomplete, since it had the first layer uncompressed.
+        // The containerd store left this image incomplete, because it already had the first layer uncompressed.
         let again = standby.pin(first.upstream.as_ref().unwrap(), None).unwrap();
         assert_eq!((&again.upstream, &again.platform), (&first.upstream, &first.platform));
         assert!(again.digest == first.digest || first.upstream.as_ref().unwrap().ends_with(&again.digest), "{again:?}");
@@ -152,7 +152,7 @@ fn images_come_from_a_private_registry_by_digest() {
         standby.clean_up(&[&first, &second, &again]);
     }
 
-    // An image that was pinned for another platform comes from the registry, if that has this platform too.
+    // An image that was pinned for another platform is pulled from the registry, if that has this platform too.
     let [native, foreign, other, both, neither] =
         ["native", "foreign", "other", "both", "neither"].map(|tag| format!("{REGISTRY}/multi:{tag}"));
     push(builder, &Image::web(&native, "native"));

@@ -1,4 +1,4 @@
-//! Docker's containerd image store, alone and beside the classic one.
+//! Tests Docker's containerd image store, alone and together with the classic store.
 
 use std::fs;
 
@@ -107,7 +107,7 @@ fn a_project_is_adopted_after_a_build_that_has_changed_only_its_images_id() {
     assert_eq!(engine.inspect("shop-web-1")["State"]["Pid"], original["State"]["Pid"]);
 }
 
-/// The first host has the Docker 20.10 of Debian 12.
+/// The first host runs Docker 20.10 from Debian 12.
 #[test]
 fn an_image_with_zstd_layers_runs_on_a_classic_store_that_can_unpack_it() {
     let Some(laptop) = newer::setup(ImageStore::Containerd) else { return };

@@ -1,11 +1,11 @@
-//! A key for CI, in the `authorized_keys` of a real sshd.
+//! Tests a deploy key for CI in the `authorized_keys` of a real sshd.
 
 use postroad_test_support::datacenter::{
     Datacenter, LAPTOP,
     shop::{ADD, UNATTENDED, until_served},
 };
 
-/// Has ssh offer only the key `~/ci`, on a connection of its own.
+/// Makes SSH offer only the key `~/ci`, on a separate connection.
 const AS_CI: &str = "export PATH=~/ci-bin:$PATH POSTROAD_CONTEXT=admin@ams-1 XDG_RUNTIME_DIR=~/ci-run; cd shop";
 
 #[test]
@@ -40,7 +40,7 @@ fn a_deploy_key_deploys_images_and_changes_nothing_else() {
     done("postroad workload wait shop; postroad workload history shop");
     until_served(&datacenter, None, "version 3");
     datacenter.until(LAPTOP, &format!("{AS_CI}; postroad workload logs shop"), |lines| lines.contains("response:200"));
-    // The files of the fleet leave the tag to the pipeline.
+    // The fleet's files do not specify the tag, which the pipeline supplies.
     datacenter.run(LAPTOP, "cd shop; postroad export ~/fleet; cp -r . ~/fleet/workloads/shop");
     datacenter.run(LAPTOP, "rm fleet/workloads/{able,socket}.toml; postroad plan fleet");
     done("postroad workload rollback shop");

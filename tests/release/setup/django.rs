@@ -14,7 +14,7 @@ use postroad_test_support::{
 
 use super::recover::{back_up, lose};
 
-/// More than a workload's history keeps.
+/// More revisions than a workload's history keeps.
 const DEPLOYS: u32 = 15;
 
 /// Python and PostgreSQL come from this machine's `/usr`, which keeps the images small.
@@ -110,7 +110,7 @@ fn recover_after_many_deploys(restic: &str) {
     println!("{said}");
     assert_eq!(ended.exit, Some(0), "{}", datacenter.logs());
     until_served(&datacenter, Some("lon-1"), "version 1: ['tea', 'rope']");
-    // The plan may wrap anywhere, and it ends where the first step begins.
+    // The plan may wrap anywhere, and it ends where the first step starts.
     let plan = said.split("declaring off").next().unwrap();
     let words: Vec<&str> = plan.split_whitespace().map(|word| word.trim_end_matches([',', '.', ':', ')'])).collect();
     assert!(words.windows(2).any(|pair| pair == ["revision", "1"]), "the plan does not name the revision");

@@ -1,4 +1,4 @@
-//! `setup` is cut off in each of its steps, and the same command goes on.
+//! Interrupts `setup` in each of its steps, and checks that the same command resumes.
 
 use std::collections::BTreeSet;
 
@@ -7,7 +7,7 @@ use postroad_test_support::datacenter::{
     shop::{SETUP, UNATTENDED},
 };
 
-/// How the lines end with which the steps begin.
+/// The endings of the lines that announce the steps.
 const STEPS: [&str; 8] = [
     "installing the program",
     "checking the ports from the other hosts",
@@ -24,14 +24,15 @@ fn next_step(screen: &str, cut_at: &BTreeSet<String>) -> Option<String> {
     screen.lines().find(is_new).map(str::to_owned)
 }
 
-/// Runs the command again and again, and cuts it off at the first step of a server that has not been cut off before.
+/// Runs the command repeatedly, interrupting it each time at the first step on a server that was not interrupted
+/// before.
 fn goes_on_after(cut: impl Fn(&Datacenter, &mut Terminal)) {
     let Some(datacenter) = Datacenter::start(3) else { return };
     let (mut cut_at, mut failed) = (BTreeSet::new(), 0);
     loop {
         let mut terminal = datacenter.terminal(&format!("{SETUP} {UNATTENDED}"));
         let before = cut_at.len();
-        // It may connect again by itself, and is then cut off in its next step.
+        // The command may reconnect automatically, in which case it is interrupted in its next step.
         while let Some(step) = terminal.watch(|text| next_step(text, &cut_at)) {
             cut(&datacenter, &mut terminal);
             cut_at.insert(step);
@@ -45,7 +46,7 @@ fn goes_on_after(cut: impl Fn(&Datacenter, &mut Terminal)) {
         }
         failed += usize::from(ended.exit != Some(0));
     }
-    // A step may be over before it is cut off, and some steps connect again by themselves.
+    // A step may finish before it is interrupted, and some steps reconnect automatically.
     assert!(failed >= 3, "only {failed} runs have noticed anything");
     for step in STEPS {
         assert!(cut_at.iter().any(|line| line.ends_with(step)), "it was never cut off at {step:?}: {cut_at:?}");
@@ -55,7 +56,7 @@ fn goes_on_after(cut: impl Fn(&Datacenter, &mut Terminal)) {
         let left = datacenter.run(server, "systemctl --quiet is-enabled postroad; ls -A /etc/postroad /usr/local/bin");
         assert_eq!(left, "/etc/postroad:\npostroad.toml\n\n/usr/local/bin:\npostroad", "{server}");
     }
-    // Each has its vote, so the first can be spared.
+    // Every node is a voter, so the cluster survives without the first node.
     datacenter.control(&["off", "ams-1"]);
     datacenter.until(LAPTOP, "echo hush | postroad secret set token", |_| true);
 }
@@ -67,7 +68,7 @@ fn setup_goes_on_after_ctrl_c_in_each_step() {
 
 #[test]
 fn setup_goes_on_after_a_lost_connection_in_each_step() {
-    // These hold the connections that ssh shares. The laptop sees only its own processes, and may have none of them.
+    // These processes hold SSH's shared connections. The laptop sees only its own processes, and there may be none.
     let cut = "kill -KILL $(ps -C ssh -o pid=,args= | awk '$NF == \"[mux]\" { print $1 }')";
     goes_on_after(|datacenter, _| drop(datacenter.attempt(LAPTOP, cut)));
 }

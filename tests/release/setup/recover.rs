@@ -1,5 +1,6 @@
-//! `recover` brings back a site whose PostgreSQL has 100 MB. Each loss happens twice: the first recovery prints how long
-//! it took, and the second is cut off in each of its steps. A lost host is silent, as on the internet.
+//! Tests that `recover` brings back a site with 100 MB in PostgreSQL. Each loss happens twice: the first recovery
+//! prints how long it took, and the second is interrupted in each of its steps. A lost host drops packets silently, as
+//! it would on the internet.
 
 use std::{thread, time::Instant};
 
@@ -11,7 +12,8 @@ use postroad_test_support::{
     programs,
 };
 
-/// The page is the number of rows. Both services build one image. The programs are this machine's, so that no image of a gigabyte has to be made.
+/// The page shows the number of rows. Both services build the same image. It uses this machine's programs, to avoid
+/// building a gigabyte-sized image.
 const PROJECT: &str = r#"cd shop
 cat >Dockerfile <<'END'
 FROM busybox
@@ -39,14 +41,14 @@ postroad workload add shop --compose compose.yaml --service web --port 80 --url 
 
 const ROWS: &str = "600000";
 
-/// A bucket on the laptop, which outlasts every server.
+/// A bucket on the laptop, which outlives every server.
 const BUCKET: &str = r#"mkdir /srv/s3; cd /srv/s3; install /home/alex/weed .
 echo '{"identities":[{"name":"a","credentials":[{"accessKey":"a","secretKey":"b"}],"actions":["Admin"]}]}' >s3.json
 systemd-run --quiet /srv/s3/weed server -dir=/srv/s3 -ip=127.0.0.1 -ip.bind=127.0.0.1 -master.telemetry=false \
     -master.volumeSizeLimitMB=256 -volume.max=16 -volume.minFreeSpace=0 -s3 -s3.ip.bind="$(hostname -I | cut -d ' ' -f 1)" \
     -s3.config=/srv/s3/s3.json -s3.port.iceberg=0"#;
 
-/// What the lines contain with which the steps begin.
+/// Substrings of the lines that announce the steps.
 const STEPS: [&str; 14] = [
     "making it the only control node",
     "declaring off",
@@ -77,7 +79,7 @@ fn add_shop(datacenter: &Datacenter, flags: &str) {
     until_served(datacenter, None, ROWS);
 }
 
-/// Waits until the lease is confirmed, and the standby has a copy that is newer than this call.
+/// Waits until the lease is confirmed, and the standby has a copy that was made after this call.
 fn await_copy(datacenter: &Datacenter) {
     await_copy_since(datacenter, Instant::now());
 }
@@ -92,7 +94,7 @@ fn await_copy_since(datacenter: &Datacenter, began: Instant) {
     });
 }
 
-/// Turns backups on, and returns the flags by which `recover` finds them.
+/// Enables backups, and returns the flags that `recover` needs to find them.
 pub(super) fn back_up(datacenter: &Datacenter) -> Option<String> {
     datacenter.copy_to_laptop(&programs::find(&["weed", "restic"])?.remove(0), "weed");
     datacenter.run("root@laptop", BUCKET);
@@ -111,7 +113,7 @@ pub(super) fn lose(datacenter: &Datacenter, servers: &[&str]) {
     }
 }
 
-/// Recovers in one run, and prints when the site has answered through this server.
+/// Recovers in a single run, and prints how long it took until the site responded through this server.
 #[track_caller]
 fn recover(datacenter: &Datacenter, flags: &str, server: &str) {
     let began = Instant::now();
@@ -129,7 +131,7 @@ fn recover(datacenter: &Datacenter, flags: &str, server: &str) {
     });
 }
 
-/// Runs the command again and again, and cuts it off at each step that has not been cut off before.
+/// Runs the command repeatedly, interrupting it at each step that was not interrupted before.
 #[track_caller]
 fn recover_with_interruptions(datacenter: &Datacenter, flags: &str, server: &str, steps: usize) {
     let mut left = STEPS.to_vec();
@@ -164,7 +166,7 @@ fn a_lost_owner_is_replaced_with_its_settings_and_deploy_keys() {
         .run(LAPTOP, "ssh-keygen -q -t ed25519 -N '' -f ci; postroad deploy-key ci.pub --workload shop --install");
     await_copy(&datacenter);
 
-    // Neither a host that answers is given up, nor one that only its ssh does not reach.
+    // A host that responds is not declared off, and neither is a running host that is unreachable only over SSH.
     let command = format!("postroad recover harbour --off ams-1=root@lon-1 {UNATTENDED}");
     let refused = datacenter.attempt(LAPTOP, &command);
     assert!(refused.exit == Some(3) && refused.said().contains("answers over ssh"), "{}", refused.said());
@@ -202,7 +204,7 @@ fn the_last_of_three_hosts_goes_on_and_a_declared_host_is_refused() {
     assert_eq!(datacenter.run("fra-1", "docker ps --quiet --filter label=com.docker.compose.service=db"), "");
     datacenter.run(LAPTOP, "postroad workload set shop --copy-every 5");
 
-    // The declared host returns in another one's place, with its old configuration.
+    // The declared host returns as the replacement for another host, with its old configuration.
     datacenter.run("fra-1", "systemctl stop postroad; mv /var/lib/postroad /var/lib/postroad.old");
     recover(&datacenter, "--off fra-1=root@lon-1", "lon-1");
     recover(&datacenter, "--off par-1=root@fra-1", "fra-1");
@@ -228,10 +230,10 @@ fn everything_is_restored_onto_empty_servers() {
         "mad-1",
     );
     datacenter.until_complete(LAPTOP, &["ams-1", "fra-1", "par-1"]);
-    // The first copy goes at once, and the next one only after five minutes.
+    // The first copy is sent immediately, and the next only after five minutes.
     await_copy_since(&datacenter, lost);
 
-    // The one new server takes the place of the standby, and not of the owner.
+    // The only new server replaces the standby, not the owner.
     lose(&datacenter, &["lon-1", "waw-1", "mad-1"]);
     let flags = format!("--off ams-1 --off fra-1=root@osl-1 --off par-1 {backups}");
     recover_with_interruptions(&datacenter, &flags, "osl-1", 8);
@@ -252,7 +254,7 @@ fn a_single_host_is_restored_with_a_small_data_directory_and_never_starts_on_an_
     // The download fits only on Docker's disk, where the volume does not exist yet.
     datacenter.run("fra-1", "mkdir /var/lib/postroad; mount -t tmpfs -o size=64m,mode=700 small /var/lib/postroad");
     recover(&datacenter, &format!("--off ams-1=root@fra-1 {backups}"), "fra-1");
-    // A restore keeps the files that it replaces, so there would be a database if one had been made.
+    // A restore keeps the files that it replaces, so a database would be listed if one had been created.
     let listed = datacenter.until_json(LAPTOP, "workload restore shop", |_| true);
     assert!(listed["moments"].as_array().unwrap().iter().all(|moment| moment["kind"] == "backup"), "{listed}");
 }

@@ -1,18 +1,18 @@
-//! What `setup` refuses before it has changed any server.
+//! Tests the problems that `setup` rejects before it changes any server.
 
 use postroad_test_support::datacenter::{
     Datacenter, LAPTOP,
     shop::{SETUP, UNATTENDED},
 };
 
-/// A fault of the last server, so that the others are found fit first.
+/// A fault on the last server, so that the other servers pass their checks first.
 struct Case {
-    /// What root does on par-1, and how it is undone.
+    /// The script that root runs on par-1 to cause the fault. `mend` undoes it.
     fault: &'static str,
     mend: &'static str,
     user: &'static str,
     code: &'static str,
-    /// What the refusal says beside the server's name.
+    /// The text that the error must contain in addition to the server's name.
     says: &'static str,
 }
 
@@ -56,7 +56,7 @@ const CASES: [Case; 6] = [
 #[track_caller]
 fn assert_refused(datacenter: &Datacenter, command: &str, untouched: &[&str], words: &[&str]) {
     let written = || untouched.iter().map(|host| datacenter.written(host)).collect::<Vec<_>>().concat();
-    // A connection that an earlier case has left open would lead to the server as it was.
+    // A connection left open by an earlier case would still reflect the server's previous state.
     datacenter.attempt(LAPTOP, "kill $(ps -C ssh -o pid=)");
     let before = written();
     let refused = datacenter.attempt(LAPTOP, command);
@@ -85,7 +85,7 @@ fn an_unfit_server_is_refused_before_any_is_changed() {
     assert_refused(&datacenter, SETUP, all, &["NOT_CONFIRMED"]);
     assert_eq!(datacenter.run(LAPTOP, "find . -path './.config/*' -type f"), "", "no context and no authority");
 
-    // A running node writes its own files, so here its process and configuration are compared.
+    // A running node writes its own files, so compare its process and configuration instead.
     datacenter.run(LAPTOP, &format!("postroad setup other root@par-1 {UNATTENDED}"));
     let member =
         "systemctl show --property MainPID postroad; stat /etc/postroad/* /usr/local/bin/postroad -c '%n %i %y'";

@@ -1,7 +1,7 @@
-//! The commands of `docs/getting-started.md`, run as they stand on a terminal of the laptop.
+//! Runs the commands in `docs/getting-started.md` verbatim, in a terminal on the laptop.
 //!
-//! A block of `text` has lines of the output of the block of `sh` before it, and `…` stands for any text. A block that
-//! begins with `# NAME` in another language is a file of the project.
+//! A `text` block contains lines of output from the preceding `sh` block, and `…` matches any text. A block in another
+//! language that starts with `# NAME` is a project file.
 
 use std::{
     fs,
@@ -11,7 +11,7 @@ use std::{
 
 use postroad_test_support::datacenter::{Datacenter, LAPTOP, shop::until_served};
 
-/// Whether a line is the one on the page, whatever its indentation and the widths of its columns.
+/// Whether a line matches the line on the page, ignoring indentation and column widths.
 fn fits(shown: &str, line: &str) -> bool {
     let [shown, line] = [shown, line].map(|text| text.split_whitespace().collect::<Vec<_>>().join(" "));
     let mut parts = shown.split('…');
@@ -20,19 +20,19 @@ fn fits(shown: &str, line: &str) -> bool {
     parts.try_fold(rest, |rest, part| Some(rest.split_once(part)?.1)).is_some_and(|rest| rest.ends_with(last))
 }
 
-/// Whether the output has the lines of the page, in their order.
+/// Whether the output contains the page's lines in order.
 fn shows(output: &str, shown: &str) -> bool {
     let mut lines = output.lines();
     shown.lines().filter(|shown| !matches!(shown.trim(), "" | "…")).all(|shown| lines.any(|line| fits(shown, line)))
 }
 
-/// A reader repeats a command that only looks, until it shows what the page does.
+/// Runs the commands. Like a reader, it repeats a read-only command until the output matches the page.
 fn follow(datacenter: &Datacenter, commands: &str, shown: &str) {
     let only_looks = commands.starts_with("curl ") || commands == "postroad status";
     let began = Instant::now();
     loop {
         let ended = datacenter.terminal(&format!("cd shop\n{commands}")).finish();
-        // `status` fails once a server is off, and `poweroff` may end its own connection.
+        // `status` fails once a server is off, and `poweroff` may close its own connection.
         let may_fail = commands == "postroad status" || commands.ends_with(" poweroff");
         if (ended.exit == Some(0) || may_fail) && shows(&ended.output, shown) {
             return println!("$ {commands}\n{}", ended.output);
@@ -66,7 +66,7 @@ fn the_page_leads_through_a_deploy_a_rollback_and_a_lost_server() {
         let mut commands = text.trim().to_owned();
         let step =
             ["workload add", "workload set", "workload rollback", "poweroff"].into_iter().find(|it| text.contains(it));
-        // The reader switches off the server that has the replica, whichever the page names.
+        // The reader powers off the server that has the replica, regardless of which server the page names.
         if step == Some("poweroff") {
             let server = datacenter.server_of("shop");
             commands = datacenter.servers().iter().fold(commands, |commands, named| commands.replace(named, server));

@@ -1,4 +1,4 @@
-//! A host dies between `upgrade` and `update confirm`. Each command that it blocks recommends `recover`, which works.
+//! Tests losing a host between `upgrade` and `update confirm`. Each blocked command recommends `recover`, which works.
 
 use postroad_test_support::{
     archives::program_of,

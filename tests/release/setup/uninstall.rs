@@ -1,8 +1,9 @@
-//! `uninstall` is cut off in each of its steps, and leaves a project with its data to plain Compose on one server.
+//! Interrupts `uninstall` in each of its steps, and checks that it hands a project and its data over to plain Compose
+//! on one server.
 
 use postroad_test_support::datacenter::{Datacenter, LAPTOP, shop::UNATTENDED};
 
-/// The seed has finished, and neither service has a restart policy.
+/// The seed job has finished, and neither service has a restart policy.
 const PROJECT: &str = r#"cd shop; mkdir files; echo kept >files/index.html
 cat >compose.yaml <<'END'
 services:
@@ -20,7 +21,7 @@ echo hush | postroad secret set token
 postroad workload add shop --compose compose.yaml --service web --port 80 --build --on ams-1 --on fra-1 \
     --secret-file token --yes"#;
 
-/// A server's root is an overlay, of which no copies are made. Docker's directory is on a real disk.
+/// A server's root is an overlay, which the copier does not support. Docker's directory is on a real disk.
 const DATA_DISK: &str = "mkdir -m 700 /var/lib/docker/postroad /var/lib/postroad
 mount --bind /var/lib/docker/postroad /var/lib/postroad";
 
@@ -56,7 +57,7 @@ fn a_project_goes_on_under_compose_on_its_owner_alone() {
         println!("{screen}");
         assert!(reached.is_some(), "{}", datacenter.logs());
     }
-    // The last step may have been over before it was cut off.
+    // The last step may have finished before it was interrupted.
     datacenter.run(LAPTOP, "[ ! -e .config/postroad/contexts/harbour.toml ] || postroad uninstall harbour --yes");
 
     datacenter.run("ams-1", "sync");

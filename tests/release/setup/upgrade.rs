@@ -1,4 +1,5 @@
-//! A fleet that the previous release has set up, with no release key, is upgraded from the laptop and goes back.
+//! Upgrades a cluster from the laptop and rolls it back. The previous release set the cluster up, without a release
+//! key.
 
 use postroad::boot::RELEASE;
 use postroad_test_support::{
@@ -11,7 +12,7 @@ use postroad_test_support::{
 
 const CONFIGURATION: &str = "ls -A /etc/postroad; cat /etc/postroad/postroad.toml";
 
-/// Runs `postroad upgrade` until each of these texts has been on its screen, and presses Ctrl-C.
+/// Runs `postroad upgrade` until all of these texts have appeared, and then presses Ctrl-C.
 #[track_caller]
 fn interrupt_after(datacenter: &Datacenter, texts: &[&str]) {
     let mut terminal = datacenter.terminal("postroad upgrade");
@@ -48,7 +49,7 @@ fn the_previous_release_is_upgraded_despite_interruptions_and_both_programs_go_b
     assert_eq!(datacenter.run("fra-1", CONFIGURATION), configuration);
     assert!(datacenter.run(LAPTOP, "postroad upgrade").starts_with("Nothing had to be changed"));
 
-    // This leaves par-1 as a signed update does.
+    // This puts par-1 in the state that a signed update leaves.
     datacenter.run("par-1", "mv /usr/local/lib/postroad/before-* /usr/local/bin/postroad");
     let status = "postroad --json --node par-1 status || true";
     datacenter.until(LAPTOP, status, |said| said.contains("UPDATE_NODE_BEHIND"));
@@ -56,7 +57,7 @@ fn the_previous_release_is_upgraded_despite_interruptions_and_both_programs_go_b
     assert_all_run(&datacenter, RELEASE);
     datacenter.until(LAPTOP, status, |said| said.contains("harbour") && !said.contains("UPDATE_NODE_BEHIND"));
 
-    // From here on fra-1 runs its host's program, and the others still run that of the update.
+    // From here on, fra-1 runs its host's binary, while the others still run the binary from the update.
     datacenter.run("fra-1", "postroad node reload");
     println!("{}", datacenter.run(LAPTOP, "postroad update restore --yes 2>&1"));
     assert_all_run(&datacenter, &previous);

@@ -1,4 +1,4 @@
-//! Workers that keep crashing: in an update, and without one.
+//! Tests workers that keep crashing, both during an update and otherwise.
 
 use std::fs;
 
@@ -8,7 +8,7 @@ use serde_json::Value;
 
 use super::{CONTROL, NEXT, RELEASE, WEB, cluster, until_releases};
 
-/// Kills the worker of a host, and waits until the next one answers.
+/// Kills a host's worker, and waits until the next worker responds.
 fn crash(hosts: &Hosts, host: usize) {
     let worker = hosts.worker(host);
     kill_process(worker, Signal::KILL).unwrap();
@@ -51,7 +51,7 @@ fn the_status_of_a_finished_update_names_a_node_that_has_gone_back() {
     assert_eq!(hosts.say(CONTROL, &start).done()["run"]["nodes"][0]["phase"], "done");
 }
 
-// The control node is the leader, so its own alert has to begin between two crashes.
+// The control node is the leader, so its own alert has to fire between two crashes.
 #[test]
 fn a_worker_that_keeps_crashing_is_named_by_a_problem_an_alert_and_the_diagnosis() {
     let mut hosts = Hosts::new(2);

@@ -1,4 +1,4 @@
-//! The commands that lead from empty servers to the site of the project `shop`, and waiting for that site.
+//! The commands that go from empty servers to a running site for the `shop` project, and helpers to wait for that site.
 
 use super::{Datacenter, LAPTOP};
 
@@ -7,10 +7,10 @@ pub const SETUP: &str = "postroad setup harbour root@ams-1 root@fra-1 root@par-1
 pub const ADD: &str = "cd shop
     postroad workload add shop --compose compose.yaml --service web --port 80 --url https://shop.example.org --build";
 
-/// What a script adds to `setup` and `node add`.
+/// The flags that a script adds to `setup` and `node add`.
 pub const UNATTENDED: &str = "--yes --passphrase-file ~/passphrase";
 
-/// Waits until a client that trusts Pebble gets this page: from one server, or else from any that DNS names.
+/// Waits until a client that trusts Pebble gets this page, from the given server or else from any server in DNS.
 #[track_caller]
 pub fn until_served(datacenter: &Datacenter, server: Option<&str>, page: &str) {
     let through = server.map(|server| format!("--connect-to ::{server}:")).unwrap_or_default();

@@ -1,4 +1,4 @@
-//! What the log records of backups, and which node is told what.
+//! Tests what the log records about backups, and what each node is told.
 
 use std::time::Duration;
 
@@ -55,7 +55,7 @@ fn begin(bench: &mut Bench) -> Version {
     bench.record().backups.run.unwrap().id
 }
 
-/// A workload whose backup has just begun on `A`, and the id of that run.
+/// Returns a workload whose backup has just started on `A`, and the ID of that run.
 fn backing_up() -> (Bench, Version) {
     let mut bench = Bench::running(process(&[A, B, C]));
     bench.act(set("/mnt/backups", 120)).unwrap();
@@ -166,7 +166,7 @@ fn another_location_begins_anew_and_the_same_one_changes_nothing() {
     assert_eq!(*bench.record().backups, WorkloadBackups::default());
 }
 
-/// A site without data whose first backup is about to begin.
+/// A site without data whose first backup is about to start.
 fn site_with_own_image() -> Bench {
     let mut spec = container(&[A, B, C], &[]);
     spec.data.copy_every_seconds = None;
@@ -239,7 +239,7 @@ fn a_restore_of_images_takes_only_a_backup_and_no_host_can_make_it_stop_the_site
     assert_eq!(bench.hosts[&A].starts, 1);
 }
 
-/// Ends a run with a backup whose only root has this many files of 1 MiB.
+/// Finishes a run with a backup whose only root contains this many 1 MiB files.
 fn back_up_files(bench: &mut Bench, run: Version, snapshot: &str, files: u64) {
     let totals = Totals { files, bytes: files << 20 };
     let size = RootSize { all: totals, lasting: totals, ..RootSize::empty(bench.record().data_roots().remove(0)) };

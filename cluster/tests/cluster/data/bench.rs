@@ -1,4 +1,5 @@
-//! A cluster in steps of a second. A host's data is the number of writes that it has.
+//! A model cluster that advances in one-second steps. A host's data is modeled as the number of writes that it
+//! contains.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -37,7 +38,7 @@ use postroad_core::{
     time::{MonotonicTime, WallTime},
 };
 
-/// Three hosts. The nodes before them are a control node and three relays.
+/// Three workload hosts. The lower node IDs are a control node and three relays.
 pub(super) const A: NodeId = NodeId(5);
 pub(super) const B: NodeId = NodeId(6);
 pub(super) const C: NodeId = NodeId(7);
@@ -85,12 +86,12 @@ fn issuer() -> IssuerRecord {
 pub(super) enum Reach {
     #[default]
     Up,
-    /// It reaches the relays and no control node.
+    /// The host can reach the relays, but no control node.
     Cut,
     Down,
 }
 
-/// What makes a host fail a move.
+/// A fault that makes a move fail on a host.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Fault {
     Full,
@@ -107,7 +108,7 @@ pub(super) struct Host {
     pub(super) runs: bool,
     pub(super) starts: u32,
     pub(super) data: DataReport,
-    /// What it reports of its copies and its errand. Tests set that.
+    /// The host's report about its copies and its errand, as set by the test.
     pub(super) archivist: Option<ArchivistReport>,
     copied_at: u64,
     view: WorkloadView,
@@ -118,7 +119,7 @@ pub(super) struct Bench {
     pub(super) hosts: BTreeMap<NodeId, Host>,
     pub(super) now: u64,
     planner: Planner,
-    /// Who has the voters' promise, and until when.
+    /// The node that holds the voters' promise, and when the promise expires.
     promise: Option<(NodeId, u64)>,
 }
 
@@ -142,7 +143,7 @@ impl Bench {
         bench
     }
 
-    /// The workload runs, and a standby has a copy.
+    /// A cluster in which the workload is running and a standby has a copy.
     pub(super) fn running(spec: WorkloadSpec) -> Self {
         let mut bench = Self::empty();
         bench.put(spec).unwrap();
@@ -182,12 +183,12 @@ impl Bench {
         self.act(WorkloadAction::Drain { node, is_drained }).unwrap();
     }
 
-    /// A planner with the present reports, as the API makes one.
+    /// Builds a planner from the current reports, as the API does.
     pub(super) fn asked(&self) -> Planner {
         Planner::of_reports(Agreed::of(&self.state.workloads, &self.state), self.reports())
     }
 
-    /// What the leader has found, as concerns and sentences. The one that decides is the first.
+    /// Returns the leader's findings as pairs of concern and sentence. The deciding concern comes first.
     pub(super) fn explain(&self) -> Vec<(&'static str, String)> {
         let name_of = |node: NodeId| self.state.nodes[&node].name.to_string();
         let mut sentences = Vec::new();
@@ -332,7 +333,7 @@ impl Bench {
         self.host(node).data.sending = Some(sending);
     }
 
-    /// Sends the rest of each move whose replica has stopped.
+    /// Sends the remaining data of each move whose replica has stopped.
     fn finish_moves(&mut self) {
         for node in [A, B, C] {
             let host = &self.hosts[&node];
@@ -390,7 +391,7 @@ impl Bench {
 }
 
 impl Host {
-    /// Brings the record up to the view, and returns whether the gate is open.
+    /// Updates the host's record to match the view, and returns whether the gate is open.
     fn keep_record(&mut self, me: NodeId) -> bool {
         let Some(DataView { added, ownership, .. }) = self.view.data.get(&shop()).cloned() else {
             return !matches!(self.data.role, Some(DataRole::Standby | DataRole::Replaced));

@@ -1,4 +1,4 @@
-//! The restore of a workload's data: what may be ordered, and when the leader stops the workload and lets it go on.
+//! Tests restores of workload data: which orders are allowed, and when the leader stops and resumes the workload.
 
 use postroad_cluster::{
     id::NodeId,
@@ -40,7 +40,7 @@ fn restoring(on: &[NodeId], wanted: RestoreOrder) -> Bench {
     bench
 }
 
-/// The host of the data reports this state of the restore for some seconds.
+/// Makes the data's host report this restore state for a few seconds.
 fn report(bench: &mut Bench, state: ErrandState) {
     let id = bench.record().restores.current.as_ref().unwrap().id;
     let errand = Some(ErrandReport { id, state });

@@ -1,4 +1,4 @@
-//! Moves and drains.
+//! Tests moves and drains of workloads with data.
 
 use postroad_cluster::{
     refusal::code,

@@ -1,4 +1,4 @@
-//! Promotions, by hand and by the leader, and what becomes of the old owner.
+//! Tests manual and automatic promotions, and what happens to the old owner.
 
 use postroad_cluster::{
     command::Action,
@@ -199,7 +199,7 @@ fn a_former_owner_that_has_discarded_its_data_is_not_promoted() {
     bench.host(A).reach = Reach::Up;
     let before = bench.state.clone();
     bench.tick();
-    // The leader has not heard of the end yet.
+    // The leader has not learned yet that the discard has finished.
     bench.state = before;
     bench.apply(Action::NodeRemoveForced { node: B }).unwrap();
     assert_eq!(bench.data(Promote(A)), Err(code::DATA_NO_COPY));

@@ -1,4 +1,5 @@
-//! Random orders and faults. The bench checks the state after each entry, and that no two replicas run.
+//! Property test with random orders and faults. The bench checks the state after each log entry, and that two replicas
+//! never run at the same time.
 
 use postroad_cluster::{
     command::Action,
@@ -23,7 +24,7 @@ impl Dice {
     }
 }
 
-/// Many of these are refused, which must change nothing.
+/// Applies a random order or fault. Many orders are rejected, and a rejected order must change nothing.
 fn disturb(bench: &mut Bench, dice: &mut Dice) {
     let node = dice.pick(&[A, B, C]);
     match dice.below(20) {

@@ -1,10 +1,10 @@
-//! What the leader says it waits for, while an update, a move and the loss of the owner meet.
+//! Tests what the leader reports that it is waiting for when an update, a move and the loss of the owner overlap.
 
 use postroad_cluster::workload::{change::ReplicaOrder::MoveTo, data::DataOrder::Promote};
 
 use super::bench::{A, B, Bench, Fault, Reach, container, process};
 
-/// Checks the concerns that have work, and a part of what each of them says.
+/// Asserts which concerns have pending work, and part of each concern's message.
 #[track_caller]
 fn expect(bench: &Bench, expected: &[(&str, &str)]) {
     let found = bench.explain();

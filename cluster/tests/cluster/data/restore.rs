@@ -1,4 +1,4 @@
-//! A backup of the control plane that is older than what the hosts know.
+//! Tests restoring a control plane backup that is older than the hosts' state.
 
 use postroad_cluster::{
     id::NodeId,

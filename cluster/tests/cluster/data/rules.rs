@@ -1,4 +1,4 @@
-//! What a workload with data may be, and how its nodes change.
+//! Tests the validation rules for a workload with data, and changes to its nodes.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! Where a workload begins that is added under the name of a removed one.
+//! Tests where a workload starts when it is added under the name of a removed workload.
 
 use postroad_cluster::{
     refusal::code,
@@ -16,7 +16,7 @@ fn remove(bench: &mut Bench) {
     bench.act(WorkloadAction::Remove { name: shop(), is_vouched: false }).unwrap();
 }
 
-/// The workload has moved from `A` to `B`, and was removed there.
+/// A cluster in which the workload moved from `A` to `B`, and was then removed.
 fn removed_after_move() -> Bench {
     let mut bench = Bench::running(process(&[A, B]));
     bench.order(MoveTo(B)).unwrap();
@@ -31,7 +31,7 @@ fn it_begins_on_the_last_owner_and_never_on_an_outdated_copy() {
     other_data.data.directories = vec!["/srv/other".to_owned()];
     let mut inner_data = process(&[A, B]);
     inner_data.data.directories = vec!["/srv/shop/db".to_owned()];
-    // The node that has the data, and whether the workload goes on with the removed one's.
+    // The expected result is the node that has the data, and whether the workload inherits the removed workload's data.
     for (spec, expected) in [
         (process(&[A, B]), Ok((B, true))),
         (process(&[B]), Ok((B, true))),

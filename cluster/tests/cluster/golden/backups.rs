@@ -1,4 +1,4 @@
-//! The backups, restores and earlier copies that level 4 has brought, and the checks of backups of level 5.
+//! Golden bytes for backups, restores and earlier copies (added in level 4), and backup checks (added in level 5).
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! The messages of the ingress's certificates.
+//! Golden bytes for the messages about ingress certificates.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! The orders, steps and reports about data that level 3 has brought.
+//! Golden bytes for the orders, steps and reports about workload data, which were added in level 3.
 
 use postroad_cluster::{
     command::Action,

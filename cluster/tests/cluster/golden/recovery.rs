@@ -1,4 +1,4 @@
-//! The messages of forced removals, re-enrolments and restores.
+//! Golden bytes for the messages about forced removals, re-enrollments and restores.
 
 use postroad_cluster::{
     command::{

@@ -1,4 +1,4 @@
-//! The messages of an update from one release to the next.
+//! Golden bytes for the messages of an update from one release to the next.
 
 use postroad_cluster::{
     archive::{Archive, Description, Digest},

@@ -1,4 +1,4 @@
-//! A workload with the process settings and secrets that level 2 has brought.
+//! Golden bytes for a workload with process settings and secrets, which were added in level 2.
 
 use postroad_cluster::{
     command::Action,

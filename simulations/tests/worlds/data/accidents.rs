@@ -1,4 +1,4 @@
-//! Ordinary accidents on whole nodes, none of which may destroy the good copy.
+//! Simulates common accidents on complete nodes. None of them may destroy the good copy.
 
 use postroad_cluster::workload::{
     WorkloadAction, archivist::view::KeptKind, change::ReplicaOrder, data::DataOrder, restore::RestoreSource,

@@ -1,4 +1,4 @@
-//! Backups show one moment, go on through changes of the cluster, and leave the workload alone when they fail.
+//! Tests that backups are consistent, continue through cluster changes, and do not affect the workload when they fail.
 
 use postroad_actors::control::secrets;
 use postroad_cluster::{
@@ -24,10 +24,10 @@ use crate::{
     workload::change,
 };
 
-/// A minute of the day that no world reaches.
+/// A minute of the day that no simulation run reaches.
 pub(crate) const LATE: u32 = 120;
 
-/// Names the location, which also asks for a backup of everything.
+/// Sets the backup location, which also requests a backup of everything.
 pub(crate) async fn set_backups(world: &World, minute_of_day: u32) {
     let control = world.control().expect("a control node runs").control();
     let variables = secrets::seal(control, &SecretValue::new(b"{}".to_vec())).await.unwrap();
@@ -53,7 +53,7 @@ impl Shop {
         self.backup_log().failure.map(|failure| failure.error.cause)
     }
 
-    /// Waits until the log has the next backup, and returns what is stored.
+    /// Waits until the log records the next backup, and returns the stored backup.
     pub(super) async fn await_backup(&mut self) -> SimBackup {
         let before = self.backup_log().last;
         self.until("a backup is recorded", 180, |shop| shop.backup_log().last != before).await;
@@ -61,7 +61,7 @@ impl Shop {
         self.world.data.backups(Some(&name())).pop().expect("the storage has it")
     }
 
-    /// The same for a backup that this host uploads, and whose moment is still to come.
+    /// Waits for the next backup, and checks that this host uploads it and that it was taken after this call.
     async fn backs_up_from(&mut self, index: usize) {
         let began = Instant::now();
         let backup = self.await_backup().await;
@@ -82,7 +82,7 @@ fn the_data_and_the_cluster_are_backed_up_at_once_and_then_at_night() {
     for uploader in [B, A] {
         run(move || async move {
             let mut shop = if uploader == B { Shop::new(5_501).await } else { Shop::on_one_host(5_502).await };
-            // Only a simulated host of workloads has restic, and the leader needs it for the cluster's backup.
+            // Only simulated workload hosts have restic, and the leader needs it to back up the cluster state.
             shop.world.crash(AMS);
             shop.world.run_workloads(AMS);
             shop.world.start(AMS).await.unwrap();
@@ -143,7 +143,8 @@ fn a_failing_repository_gives_its_cause_and_never_stops_the_workload() {
             BackupCause::Unreachable,
             BackupCause::Full,
         ] {
-            // Only the upload shows that the storage is full, so that last try pauses the workload as a copy does.
+            // A full storage is detected only during the upload, so the last attempt pauses the workload as a copy
+            // does.
             assert_eq!(shop.world.data.freezes().len(), freezes, "it was paused before {cause:?}");
             shop.world.data.fail_backups(Some(cause));
             shop.request_backup().await;

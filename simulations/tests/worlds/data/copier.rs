@@ -1,4 +1,4 @@
-//! Two hosts and the copier alone, on files that are written all the while.
+//! Simulates the copier alone between two hosts, on files that are being written continuously.
 
 use std::{future::pending, io::ErrorKind, sync::Arc, time::Duration};
 
@@ -33,7 +33,7 @@ const WORKLOAD: u64 = 7;
 const PLATFORM: &str = "simulated";
 const MAX_PAUSE: Duration = seconds(1);
 
-/// What the copier leaves free of a simulated disk.
+/// The space that the copier leaves free on a simulated disk.
 const RESERVE: u64 = 2 << 30;
 
 /// The files that [`CHANGES`] needs.
@@ -47,7 +47,7 @@ const FILES: [Edit; 7] = [
     Edit::Write { path: "removed", offset: 0, length: 100 },
 ];
 
-/// One change of each kind that a standby prepares in its own way.
+/// One change of each kind that a standby prepares differently.
 const CHANGES: [Edit; 7] = [
     Edit::Directory("new"),
     Edit::Write { path: "new/file", offset: 0, length: 5_000 },
@@ -58,7 +58,7 @@ const CHANGES: [Edit; 7] = [
     Edit::Remove("removed"),
 ];
 
-/// A property that is broken, and how.
+/// The name of a violated property, and the details.
 type Finding = (&'static str, String);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -67,20 +67,20 @@ enum Side {
     Standby,
 }
 
-/// What happens to one copy.
+/// The fault that is injected into one copy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Mishap {
     None,
     /// The power fails before this call of the copier.
     PowerCut(Side, u64),
-    /// The call is dropped after so long, while its work goes on.
+    /// The call's future is dropped after this delay, while its work continues.
     Dropped(Side, Duration),
-    /// The standby reads and says nothing more after so long.
+    /// The standby stops reading and responding after this delay.
     Silence(Duration),
-    /// After so long, others leave so many bytes of the disk free.
+    /// After this delay, other programs fill the disk until only this many bytes are free.
     FullDisk(Side, Duration, u64),
     EarlyThaws,
-    /// This call on the standby fails. If that lasts, so do all later calls of the copy.
+    /// This call fails on the standby. If the failure lasts, all later calls of the copy fail too.
     Failure {
         call: u64,
         kind: ErrorKind,
@@ -102,7 +102,7 @@ struct Pair {
     term: u64,
     /// The last copy that the standby has acknowledged.
     acknowledged: Option<Generation>,
-    /// What its disk had at the last look.
+    /// The generation on the standby's disk at the last check.
     seen: Option<Generation>,
     /// How much the program writes just before each freeze.
     busy_bytes: usize,
@@ -203,7 +203,7 @@ impl Pair {
         }
     }
 
-    /// Sends one copy. Returns what the sender has got, if it has lived to see it, and whether any power has failed.
+    /// Sends one copy. Returns the sender's result, if the sender survived, and whether either host lost power.
     async fn transfer(&mut self, ending: Ending, mishap: Mishap) -> (Option<Result<Record, Error>>, bool) {
         let data = self.data.clone();
         let cut = match mishap {
@@ -276,7 +276,7 @@ impl Pair {
         (sent, was_cut)
     }
 
-    /// One copy or move, the checks, and what the cluster would do next. Returns whether any power or call has failed.
+    /// Runs one copy or move, the checks, and the cluster's next action. Returns whether power or a call failed.
     async fn attempt(&mut self, is_move: bool, mishap: Mishap) -> Result<bool, Finding> {
         let (data, from, began) = (self.data.clone(), host(self.owner.index), Instant::now());
         let (expired, own) = (data.expired_freezes(), data.clone());
@@ -304,7 +304,7 @@ impl Pair {
         self.acknowledged = self.acknowledged.max(sent.and_then(Result::ok).as_ref().and_then(generation));
         self.look(began).await?;
         self.look_at_listed().await?;
-        // The leader goes by what the standby reports.
+        // The leader relies on the standby's report.
         let standby = &mut self.standby;
         let record = must("stand_by", standby.site.stand_by(&standby.port.files(), WORKLOAD, self.term, None).await)?;
         self.acknowledged = self.acknowledged.max(generation(&record));
@@ -329,13 +329,13 @@ impl Pair {
         let back = standby.site.stand_by(&standby.port.files(), WORKLOAD, *term, Some(moved)).await;
         let back = must("stepping back", back)?;
         if was_owner_cut {
-            // It may have lost the last writes, and must then say that it has no copy.
+            // It may have lost the last writes, in which case it must report that it has no copy.
             self.acknowledged = generation(&back);
         }
         self.look(Instant::now()).await
     }
 
-    /// Checks what the standby would have after a power cut. A new copy must show a moment since `began`.
+    /// Checks what the standby would have after a power cut. A new copy must match the data at some time since `began`.
     async fn look(&self, began: Instant) -> Result<(), Finding> {
         let recovered = self.data.after_power_cut(host(self.standby.index)).await;
         let recovered = recovered.map_err(|error| ("data-standby", format!("it would not take over: {error:?}")))?;
@@ -364,7 +364,7 @@ impl Pair {
         Ok(())
     }
 
-    /// The standby is fenced, and the owner, which knows nothing of that, sends once more.
+    /// Fences the standby, and then lets the owner, which is unaware of that, send one more copy.
     async fn send_in_old_term(&mut self) -> Result<(), Finding> {
         let standby = &mut self.standby;
         let fenced =
@@ -408,7 +408,7 @@ async fn random_world(seed: u64, keeps_earlier: bool) -> Result<(), Finding> {
     pair.send_in_old_term().await
 }
 
-/// The first seed whose world has a finding. Each has its own runtime, since a world's program writes until that ends.
+/// Returns the first failing seed. Each seed gets its own runtime, because its program writes until the runtime stops.
 fn search(seeds: u64, mutation: Option<Mutation>) -> Option<(u64, Finding)> {
     (1..=seeds).find_map(|seed| {
         run(move || async move {
@@ -441,8 +441,8 @@ fn each_fault_of_the_copier_is_found() {
     }
 }
 
-/// Cuts the power before the first call, in another world before the second, and so on until the copy ends first. The
-/// gate tries only some of the calls.
+/// Cuts the power before the first call, in another run before the second call, and so on until the copy finishes
+/// first. CI tries only some of the calls.
 fn cut_at_each_call(side: Side, is_move: bool, earlier_copies: u64) {
     for seed in 0..cases(1, 2) as u64 {
         let mut call = 0;
@@ -504,7 +504,7 @@ fn a_standby_whose_copy_was_touched_does_not_take_over() {
     });
 }
 
-/// So much changes that the spool does not fit into its memory.
+/// So much data changes that the spool does not fit in memory.
 #[test]
 fn the_spool_does_not_fill_the_owners_disk() {
     run(|| async {

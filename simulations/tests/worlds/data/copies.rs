@@ -1,4 +1,4 @@
-//! Copies to the standby, and what must not disturb the owner.
+//! Tests copies to the standby, and events that must not disturb the owner.
 
 use postroad_cluster::{
     id::Role,
@@ -41,7 +41,7 @@ fn a_second_node_is_named_for_a_running_workload() {
         owners::add(&shop.world, owners::spec(&shop.world, &[A], false)).await.unwrap();
         shop.until("it runs", 20, |shop| shop.runs_on(A)).await;
         shop.stays("nothing is copied", 25, |shop| shop.world.data.calls(host(A)) == 0).await;
-        // The first of the list is not the one that has the data.
+        // The first node in the list is not the node that has the data.
         let on = vec![shop.id(B), shop.id(A)];
         shop.set(|spec| spec.on = on).await;
         shop.settles(A, B).await;
@@ -111,7 +111,7 @@ fn a_removed_workload_leaves_its_data() {
     });
 }
 
-/// Without the flows, which cost most of a world's time.
+/// Generates scenarios without flows, which account for most of the run time.
 fn random_worlds(mutation: Option<Mutation>) -> impl Iterator<Item = Scenario> {
     let all = (1..).map(move |seed| Scenario { flows: 0, orders: None, ..Scenario::draw(seed, mutation) });
     all.filter(|scenario| scenario.data_in_containers().is_some())

@@ -1,4 +1,4 @@
-//! A standby notices by itself that its copy is gone.
+//! Tests that a standby detects that its copy was deleted.
 
 use postroad_cluster::workload::data::DataRole;
 use postroad_simulations::{data::Harm, world::host};

@@ -1,5 +1,5 @@
-//! Restores of a workload's data to an earlier moment. Each start after one must find that moment or the files from
-//! before, which every wait checks.
+//! Tests restoring a workload's data to a restore point. Every wait checks that each start after a restore finds either
+//! that restore point or the previous files.
 
 use postroad_cluster::{
     id::Role,
@@ -38,7 +38,7 @@ impl Shop {
         self.record().restores.outcome.expect("a restore has ended").result
     }
 
-    /// Restores a moment on `a`, and waits until the workload has started on exactly these files.
+    /// Restores a restore point on `a`, and waits until the workload has started with exactly these files.
     pub(super) async fn restores(&mut self, source: RestoreSource, taken: WallTime, moment: &Image) {
         let starts = self.starts();
         self.begin_restore(source, taken, moment).await;
@@ -48,7 +48,7 @@ impl Shop {
         self.stays("it writes", 3, |shop| shop.runs_on(A)).await;
     }
 
-    /// Begins to restore an earlier copy, and crashes the owner when it has written a part of that.
+    /// Starts to restore an earlier copy, and crashes the owner when it has written part of the copy.
     async fn crash_in_restore(&mut self) {
         let (taken, files) = self.await_copy(B, KeptKind::Earlier).await;
         let cut = self.world.data.cut_power_after_write(host(A), 10);

@@ -1,4 +1,4 @@
-//! A move loses nothing, and one that fails leaves the workload where it was.
+//! Tests that a move loses no data, and that a failed move leaves the workload where it was.
 
 use postroad_actors::{control::status::leader_facts, problem::ProblemAges};
 use postroad_cluster::{
@@ -25,7 +25,7 @@ use crate::{
     workload::{AMS, change, drain},
 };
 
-/// The moments of a move at which something fails.
+/// The points during a move at which a fault is injected.
 #[derive(Clone, Copy, Debug)]
 enum Moment {
     Ordered,
@@ -43,7 +43,7 @@ enum Victim {
 }
 
 impl Shop {
-    /// Moves it, and checks how long no replica runs.
+    /// Moves the workload, and checks the downtime.
     async fn moves_quickly(&mut self, from: usize, to: usize) {
         self.begin_move(to).await;
         self.until("it stops", 30, |shop| !shop.runs_on(from)).await;
@@ -154,7 +154,7 @@ fn survives(victim: Victim) {
                 shop.reach(moment).await;
                 let index = [A, B, shop.world.leader().unwrap()][victim as usize];
                 shop.interrupt(index, outage).await;
-                // Unless the host that owns the data is the one that is away, it runs again without that.
+                // The workload runs again without the failed host, unless that host owns the data.
                 let is_over = |shop: &Shop| {
                     shop.step().is_none()
                         && (shop.world.data.place().is_some() || shop.ownership().owner == shop.id(index))
@@ -183,12 +183,12 @@ fn the_leader_fails_at_each_step_of_a_move() {
     survives(Victim::Leader);
 }
 
-/// The third node says that it has the last copy of a move to another node, and then that it owns the data.
+/// The third node claims to have the final copy of a move to another node, and then claims to own the data.
 #[test]
 fn what_a_third_node_reports_changes_no_owner() {
     run(|| async {
         let mut shop = Shop::new(5_107).await;
-        // It has none of what it claims.
+        // All of its claims are false.
         shop.check.excuse(C);
         shop.begin_move(B).await;
         shop.reach(Moment::Closed).await;

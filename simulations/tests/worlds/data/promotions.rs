@@ -1,4 +1,4 @@
-//! Only a promotion loses writes, and the owner that it has replaced never runs again by itself.
+//! Tests that only a promotion loses writes, and that the replaced owner never restarts the workload automatically.
 
 use postroad_cluster::{
     id::Role,
@@ -73,8 +73,8 @@ fn the_old_owner_returns_as_a_new_host_with_an_empty_disk() {
     });
 }
 
-/// It must not send what it has either, since that would empty the standby. A root that is only emptied is not
-/// among the cases: no host can tell that from the deletions of the workload, which are copied.
+/// The owner must not send its files either, because that would empty the standby. A root that is merely emptied is not
+/// tested, because a host cannot distinguish that from the workload's own deletions, which are copied.
 #[test]
 fn an_owner_that_has_lost_its_data_does_not_start_and_the_standby_can_be_promoted() {
     for harm in [Harm::DiskReplaced, Harm::RootRemoved, Harm::RootReplaced] {
@@ -130,7 +130,7 @@ fn a_reboot_costs_no_data_and_a_long_silence_promotes() {
 
         shop.world.crash(A);
         let crashed = Instant::now();
-        // The leader counts from the last report, which came some seconds before.
+        // The leader counts from the last report, which arrived a few seconds earlier.
         shop.stays("nobody is promoted", PROMOTE_AFTER - 6, |shop| shop.step().is_none()).await;
         let copied = shop.check.copy_of(B).unwrap();
         shop.until("it runs on the standby", 60, |shop| shop.runs_on(B)).await;
@@ -139,7 +139,7 @@ fn a_reboot_costs_no_data_and_a_long_silence_promotes() {
     });
 }
 
-/// The standby reboots meanwhile, and must not take its copy for newer then.
+/// The standby reboots in the meantime, and that must not make its copy appear newer.
 #[test]
 fn a_copy_that_is_too_old_is_not_promoted_automatically() {
     run(|| async {
@@ -154,7 +154,8 @@ fn a_copy_that_is_too_old_is_not_promoted_automatically() {
     });
 }
 
-/// It keeps its lease through the other relays, and goes on writing and sending. So it is not silent.
+/// The owner keeps its lease through the other relays, and continues to write and send copies. It therefore does not
+/// count as unreachable.
 #[test]
 fn an_owner_that_is_cut_off_from_the_control_nodes_alone_runs_until_a_person_promotes() {
     run(|| async {
@@ -169,7 +170,8 @@ fn an_owner_that_is_cut_off_from_the_control_nodes_alone_runs_until_a_person_pro
     });
 }
 
-/// Whether the promotion ends or is given up, the workload runs again, and loses no more than the promotion says.
+/// Whether the promotion completes or is aborted, the workload runs again, and loses no more than the promotion
+/// reports.
 fn survives(victim: Option<usize>) {
     for (number, step) in [Some(ChangeStep::Closing), Some(ChangeStep::Fencing), None].into_iter().enumerate() {
         let mut outages = [Outage::Crash, Outage::Cut];

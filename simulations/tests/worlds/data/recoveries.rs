@@ -53,11 +53,11 @@ type Violation = (&'static str, String);
 enum Event {
     Deploys(u32),
     Backup,
-    /// Time passes, in which a standby gets copies.
+    /// Time passes, during which a standby receives copies.
     Copies,
     Deletion,
     FullStandby,
-    /// The storage loses a pack file, and the next backup's check finds that.
+    /// The storage loses a pack file, and the next backup's check detects the loss.
     LostPack,
 }
 

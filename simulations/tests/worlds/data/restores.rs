@@ -1,4 +1,4 @@
-//! The control plane goes on from a backup that names an earlier owner.
+//! Tests restoring the control plane from a backup that records an earlier owner.
 
 use postroad_actors::recovery::backup::Backup;
 use postroad_cluster::id::Role;
@@ -18,8 +18,8 @@ impl Shop {
     }
 }
 
-/// The old owner has never heard of the promotion, and its record agrees with the backup. Only the absent host knows
-/// better.
+/// The old owner never learned of the promotion, and its record agrees with the backup. Only the absent host knows
+/// about the promotion.
 #[test]
 fn after_a_restore_from_before_a_promotion_the_old_owner_does_not_start() {
     run(|| async {

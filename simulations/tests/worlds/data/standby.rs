@@ -1,4 +1,4 @@
-//! A standby says by itself why it could not start the workload.
+//! Tests that a standby proactively reports why it would be unable to start the workload.
 
 use postroad_cluster::{
     id::{Name, Role, SecretKeyId},

@@ -1,4 +1,4 @@
-//! An operator declares hosts off. The workload goes on without waiting for them, and waits for every other host.
+//! Tests declaring hosts off. The workload resumes without waiting for those hosts, but still waits for any other host.
 
 use std::collections::BTreeSet;
 
@@ -36,7 +36,8 @@ const LON: usize = 3;
 const NAMES: [&str; 4] = ["ams", "fra", "par", "lon"];
 
 impl Shop {
-    /// The fleet that `setup` makes of so many hosts, with the data on the first of `on` and a copy on the second.
+    /// The cluster that `setup` would create from this many hosts. The data is on the first host in `on`, and a copy is
+    /// on the second.
     async fn as_set_up(seed: u64, hosts: usize, on: &[usize]) -> Self {
         let mut world = World::new(seed, PathCondition::default(), None);
         for (index, name) in NAMES.into_iter().enumerate().take(hosts) {
@@ -64,7 +65,7 @@ impl Shop {
         self.propose(Action::NodesOff { nodes: nodes.collect::<BTreeSet<_>>() }).await;
     }
 
-    /// The first control node goes on alone, as by `control recover`.
+    /// The first control node continues alone, as after `control recover`.
     async fn lose_two_control_nodes(&mut self) {
         for index in [AMS, FRA, PAR] {
             self.world.crash(index);
@@ -75,14 +76,14 @@ impl Shop {
         self.until("it leads", 10, |_| group.is_leader()).await;
     }
 
-    /// Puts an empty host in the place of one that was declared off.
+    /// Replaces a host that was declared off with an empty host.
     pub(super) async fn replace(&mut self, lost: usize) {
         let node = state(&self.world).node_by_name(&self.world.hosts[lost].name).unwrap().0;
         let invitation = self.world.reenrolment(node, None).await.unwrap();
         self.world.hosts[lost].disk.replace();
         self.world.engines.reinstall(host(lost));
         self.harm(lost, Harm::DiskReplaced);
-        // The new server has no files of a former owner, so it may get copies.
+        // The new server has no files from a former owner, so it may receive copies.
         self.world.data.allow_discard(host(lost));
         self.world.reenrol(lost, invitation).await.unwrap();
         self.world.start(lost).await.unwrap();
@@ -107,7 +108,7 @@ fn the_last_of_three_hosts_runs_the_data_and_gets_its_lease_back_with_new_hosts(
             shop.set(|spec| spec.data.copy_every_seconds = Some(11)).await;
             let starts = shop.starts();
 
-            // A declared host that boots again is refused, and runs nothing.
+            // A declared host that boots again is rejected, and runs nothing.
             shop.world.start(FRA).await.unwrap();
             shop.stays("it stays on the survivor", 60, |shop| shop.runs_on(AMS)).await;
             shop.world.crash(FRA);
@@ -133,8 +134,8 @@ fn without_a_declaration_the_survivor_waits_for_the_longest_promise() {
     });
 }
 
-/// The owner hears its voters until their last moment, and nobody has declared it off. It may know of voters that only
-/// the lost control nodes had agreed on, so no wait proves its stop.
+/// The owner is in contact with its voters until they fail, and it has not been declared off. It may know of voters
+/// that only the lost control nodes had agreed on, so no amount of waiting proves that it has stopped.
 #[test]
 fn a_host_that_is_only_cut_off_is_awaited_until_it_returns_or_is_declared_off() {
     for seed in 5_610..5_614 {
@@ -201,7 +202,7 @@ fn data_without_a_standby_waits_for_a_restore_or_the_operators_word() {
         shop.world.crash(A);
         shop.declare_off(&[A]).await;
         shop.replace(A).await;
-        // The check would take the start that the operator asks for for a silent loss.
+        // The check would mistake the start that the operator requests for silent data loss.
         sleep(seconds(30)).await;
         assert_eq!(shop.starts(), 1);
         change(&shop.world, WorkloadAction::Order { name: name(), order: ReplicaOrder::Start }).await;

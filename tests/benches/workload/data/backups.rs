@@ -1,8 +1,8 @@
-//! Backups and a restore of PostgreSQL under `pgbench`, beside restic alone.
+//! Benchmarks backups and a restore of PostgreSQL under `pgbench`, compared with plain restic.
 //!
-//! restic alone reads the standby's files just after Postroad has backed them up, under the same load, into a repository
-//! on the same disk. Postroad's times are those of its commands, so they include the fresh copy, the removal of old
-//! snapshots, and for a restore the saving of the present files, the stop and the start.
+//! Plain restic backs up the standby's files right after Postroad does, under the same load, to a repository on the
+//! same disk. Postroad is timed by its commands, so its times include the fresh copy and the removal of old snapshots.
+//! For a restore, they include saving the current files, and stopping and starting the workload.
 //!
 //! Postroad's backups also include `restic check`. Its cost is measured last, on Postroad's repository and without load.
 
@@ -42,7 +42,7 @@ pub(super) fn run(report: &mut Report, divisor: usize) {
     let pair = Pair::start();
     let hosts = pair.fleet.hosts();
     let storage = Storage::directory(hosts).expect("the benchmark of backups needs restic");
-    // Without a workload yet, this backs up only the cluster.
+    // There is no workload yet, so this backs up only the cluster state.
     hosts.say(0, &storage.set_line()).done();
     install(&pair, SCALE / divisor);
     let _load = endless_load(&pair, "");
@@ -80,7 +80,7 @@ pub(super) fn run(report: &mut Report, divisor: usize) {
     report_verification(report, &storage);
 }
 
-/// One check reads only the pack files whose ids fall into its part, so the nightly cost is the mean of several parts.
+/// Each check reads only the pack files whose IDs fall in its part, so the nightly cost is the mean over several parts.
 fn report_verification(report: &mut Report, storage: &Storage) {
     let check = |option: Option<String>| {
         seconds(|| {

@@ -1,4 +1,5 @@
-//! Copies and a move of PostgreSQL under `pgbench`, whose clients come through the workload's port on a third host.
+//! Benchmarks copies and a move of PostgreSQL under `pgbench`. Clients connect through the workload's port on a third
+//! host.
 
 use std::{
     fs,
@@ -23,12 +24,12 @@ const PROGRAMS: &str = "/usr/lib/postgresql/15/bin";
 const AS_USER: &str = "setpriv --reuid 65534 --regid 65534 --clear-groups";
 const CLIENT: &str = "-h 127.0.0.1 -p 5433 -U postgres";
 
-/// The scale of `pgbench` at which the tables have 1 GB. The write-ahead log comes on top.
+/// The `pgbench` scale at which the tables take 1 GB, not counting the write-ahead log.
 pub(super) const SCALE: usize = 67;
 const CLIENTS: usize = 4;
 const LOAD_SECONDS: usize = 80;
 
-/// Prints the time of each acknowledged write, and connects again after a failure.
+/// Prints the time of each acknowledged write, and reconnects after a failure.
 const PROBE: &str = "import psycopg2, time
 while True:
     try:
@@ -61,7 +62,7 @@ pub(super) fn execute(pair: &Pair, statement: &str) {
     pair.shell(0, &format!("{PROGRAMS}/psql {CLIENT} -c '{statement}'"));
 }
 
-/// `pgbench` without an end. It stops when this is dropped.
+/// Runs `pgbench` until the returned process is dropped.
 pub(super) fn endless_load(pair: &Pair, more_flags: &str) -> Process {
     let flags = format!("{CLIENT} --no-vacuum --client {CLIENTS} --time 86400 {more_flags} postgres");
     let mut command = pair.fleet.bed.engine(0).command(format!("{PROGRAMS}/pgbench"));
@@ -79,7 +80,7 @@ pub(super) fn run(report: &mut Report, divisor: usize, has_pause: bool, has_gap:
     }
 }
 
-/// Starts `pgbench` at full speed. It writes the latency of each transaction to a file whose name begins with `log`.
+/// Starts `pgbench` at full speed. It logs the latency of each transaction to a file with the prefix `log`.
 fn load(pair: &Pair, seconds: usize, log: &str) -> Child {
     let flags = format!("{CLIENT} --no-vacuum --client {CLIENTS} --time {seconds} --log --log-prefix {log} postgres");
     let mut command = pair.fleet.bed.engine(0).command(format!("{PROGRAMS}/pgbench"));
@@ -91,7 +92,7 @@ fn pauses(report: &mut Report, pair: &Pair, seconds: usize) {
     sleep(Duration::from_secs(3));
     pair.say(&format!("set app --copy-every {OFTEN} --detach"));
     let mut pauses = Vec::new();
-    // The copy that ends after the load may have paused an idle database, so it does not count.
+    // Ignore the copy that finishes after the load, because it may have paused an idle database.
     loop {
         let pause = pair.copy_after(|| ())["pause_ms"].as_f64().unwrap() / 1e3;
         if clients.try_wait().unwrap().is_some() {
@@ -119,7 +120,7 @@ fn pauses(report: &mut Report, pair: &Pair, seconds: usize) {
     report.goal("failed requests", failed, 0.0, "");
 }
 
-/// The seconds between the last lines of PostgreSQL's log that have these words.
+/// Returns the seconds between the last lines in PostgreSQL's log that contain `first` and `second`.
 fn between(pair: &Pair, first: &str, second: &str) -> f64 {
     let log = fs::read_to_string(pair.fleet.hosts().path("postgres.log")).unwrap();
     let time = |words: &str| number_after(log.lines().rfind(|line| line.contains(words)).expect("it is logged"), "");
@@ -127,7 +128,7 @@ fn between(pair: &Pair, first: &str, second: &str) -> f64 {
 }
 
 fn gap(report: &mut Report, pair: &Pair) {
-    // As an operator would with rsync: once while the database runs, and again after its stop.
+    // Use rsync as an operator would: once while the database is running, and again after it has stopped.
     let mut clients = load(pair, 3600, "unread");
     pair.rsync();
     pair.rsync();

@@ -1,7 +1,8 @@
-//! The room that earlier copies of PostgreSQL take, beside two other ways of keeping the same moments.
+//! Measures the disk space of earlier copies of PostgreSQL, compared with two other ways to keep the same restore
+//! points.
 //!
-//! Each kept moment is written into a directory and hashed. A tree of hard links would need each file that differs from
-//! the newest copy's, and a store of blocks would need each such block. Postroad keeps those blocks compressed.
+//! Each restore point is written to a directory and hashed. A hard-link tree would store every file that differs from
+//! the newest copy, and a block store would store every block that differs. Postroad stores those blocks compressed.
 
 use std::{
     collections::BTreeMap,
@@ -23,15 +24,16 @@ use super::{
 
 const BLOCK: u64 = 64 << 10;
 
-/// The seconds that stand for an hour. Three times as many stand for a day.
+/// The number of seconds that represent an hour. A day is represented by three times as many.
 const HOUR: u64 = 60;
 const HOUR_QUICK: u64 = 15;
 
-/// Two copies for each of the two ages. All four differ at some time within three of the shortened days.
+/// Two copies for each of the two ages. Within three of the shortened days, there is a time when all four differ.
 const COPIES: usize = 4;
 const HOURS_MAX: u64 = 9;
 
-/// A block holds almost 500 accounts. An hour of `pgbench` changes every block, and so does an update of every 400th.
+/// A block holds almost 500 accounts. An hour of `pgbench` changes every block, and so does updating every 400th
+/// account.
 const ACCOUNTS_PER_UPDATE: u64 = 400;
 
 /// The size of each distinct file and block, by its hash.
@@ -63,7 +65,7 @@ impl Contents {
             let mut of_block = DefaultHasher::new();
             of_block.write(&block);
             of_file.write_u64(of_block.finish());
-            // The copier stores no zeros at the end of a block.
+            // The copier does not store trailing zeros in a block.
             let length = block.iter().rposition(|byte| *byte != 0).map_or(0, |last| last + 1);
             self.blocks.insert(of_block.finish(), length as u64);
             block.clear();
@@ -72,7 +74,7 @@ impl Contents {
     }
 }
 
-/// The MB that `earlier` has beyond `newest`.
+/// Returns the size in MB of what is in `earlier` but not in `newest`.
 fn beyond(earlier: &BTreeMap<u64, u64>, newest: &BTreeMap<u64, u64>) -> f64 {
     earlier.iter().filter(|(hash, _)| !newest.contains_key(*hash)).map(|(_, size)| *size as f64).sum::<f64>() / MB
 }
@@ -86,7 +88,7 @@ fn earlier_ids(status: &Value) -> Vec<&str> {
     copies.filter(|copy| copy["kind"] == "earlier-copy").map(|copy| copy["id"].as_str().unwrap()).collect()
 }
 
-/// Works on the database until the standby keeps all its copies. Returns the most MB that those have taken.
+/// Runs load on the database until the standby has its full set of copies. Returns their peak size in MB.
 fn let_days_pass(pair: &Pair, hour: u64, is_busy: bool) -> f64 {
     let _load = endless_load(pair, if is_busy { "" } else { "--rate 5" });
     pair.say(&format!("set app --keep-earlier {hour},{} --copy-every {} --detach", 3 * hour, hour / 3));
@@ -114,7 +116,7 @@ fn measure(report: &mut Report, name: &str, scale: usize, hour: u64, is_busy: bo
     install(&pair, scale);
     let peak = let_days_pass(&pair, hour, is_busy);
     pair.say("set app --copy-every 3600 --detach");
-    // A copy that is under way ends, and the standby reports what it keeps.
+    // Wait for any copy in progress to finish, and for the standby to report its copies.
     sleep(Duration::from_secs(hour));
     let status = status(&pair);
     assert!(status["data"]["sending"].is_null(), "a copy is still under way: {status:#}");
@@ -142,7 +144,7 @@ fn measure(report: &mut Report, name: &str, scale: usize, hour: u64, is_busy: bo
     });
     let title = if is_busy { "under pgbench at full speed" } else { "of a larger database of which little changes" };
     report.part(name, &format!("\nThe room for the earlier copies {title}"), &table, json);
-    // The standby also keeps within this room by giving copies up, which the number of copies would show.
+    // The standby could also meet this limit by dropping copies, but the number of copies would reveal that.
     report.goal("the room against the data", peak.max(kept) / data, 2.0, " times");
 }
 

@@ -1,4 +1,4 @@
-//! Copies of files that no program writes meanwhile.
+//! Benchmarks copies of files that are not being written.
 
 use std::{
     collections::BTreeSet,
@@ -21,7 +21,7 @@ use super::{MB, OFTEN, OWNER, Pair, Rsync, SETTINGS, STANDBY};
 const SMALL: (usize, usize) = (49_980, 20_000);
 const LARGE: (usize, usize) = (20, 50_020_000);
 
-/// The copier's block, and how many pages of each kind of file change before the later copy.
+/// The copier's block size, the page size, and how many pages of each kind of file change before the later copy.
 const BLOCK: usize = 64 << 10;
 const PAGE: usize = 4096;
 const CHANGES: usize = 500;
@@ -29,7 +29,7 @@ const CHANGES: usize = 500;
 const FEW_FILES: usize = 10_000;
 const TINY_BYTES: usize = 1_000;
 
-/// Writes files of random bytes, a hundred to a directory.
+/// Writes files of random bytes, 100 per directory.
 fn write(pair: &Pair, name: &str, (count, bytes): (usize, usize), random: &mut StdRng) -> Vec<PathBuf> {
     let mut content = vec![0; bytes];
     let write = |number: usize| {
@@ -43,7 +43,7 @@ fn write(pair: &Pair, name: &str, (count, bytes): (usize, usize), random: &mut S
     (0..count).map(write).collect()
 }
 
-/// The standby's files must be the owner's.
+/// Asserts that the standby's files are identical to the owner's.
 fn compare(pair: &Pair) {
     let [own, copy] = [OWNER, STANDBY].map(|host| pair.fleet.data(host).display().to_string());
     pair.fleet.bed.eventually("the standby has the owner's files", || {
@@ -90,7 +90,7 @@ impl First {
     }
 }
 
-/// The first copy, and a later one after scattered changes.
+/// Measures the first copy, and a later copy after scattered changes.
 pub(super) fn copies(report: &mut Report, divisor: usize, has_later: bool) {
     let (pair, mut random) = (Pair::start(), StdRng::seed_from_u64(1));
     let (small, large) = ((SMALL.0 / divisor, SMALL.1), (LARGE.0, LARGE.1 / divisor));
@@ -131,7 +131,7 @@ pub(super) fn copies(report: &mut Report, divisor: usize, has_later: bool) {
     report.goal("the bytes against the changed blocks", by_postroad / changed, 2.0, " times");
 }
 
-/// First copies of some files, and of ten times as many.
+/// Measures the first copy of a set of files, and of ten times as many files.
 pub(super) fn growth(report: &mut Report, divisor: usize) {
     let mut table = Table::new(First::HEADINGS);
     let [few, many] = [FEW_FILES / divisor, 10 * FEW_FILES / divisor].map(|count| {

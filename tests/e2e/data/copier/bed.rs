@@ -1,4 +1,4 @@
-//! Two hosts on temporary directories, whose files a test can watch and break.
+//! A test environment of two hosts in temporary directories, whose file operations a test can observe and make fail.
 
 use std::{
     collections::BTreeMap,
@@ -46,18 +46,18 @@ impl Clock for TestClock {
 
 type Hook = Box<dyn FnMut(&str, Place<'_>) -> io::Result<()> + Send>;
 
-/// The real files, with a hook before each call.
+/// The real file system, with a hook before each call.
 pub(super) struct Watched {
     real: SystemFiles,
     hook: Mutex<Hook>,
-    /// How many seconds its clock is ahead, so that no test waits for stamps to age.
+    /// How many seconds the clock is ahead, so that tests need not wait for stamps to age.
     pub(super) ahead: AtomicU64,
-    /// The free bytes of a disk of 100 MB, which only a journal or a spool takes.
+    /// The free bytes on a fake 100 MB disk. Only a journal or a spool uses up this space.
     pub(super) free: AtomicU64,
     pub(super) copies_on_write: AtomicBool,
-    /// Whether its data reads with a wrong first byte, while no stamp changes.
+    /// Whether reads of the data return a wrong first byte, without any change to the stamps.
     pub(super) is_rotten: AtomicBool,
-    /// What every file seems to have besides its own.
+    /// Extra attributes that every file appears to have.
     pub(super) attributes: Mutex<Attributes>,
 }
 
@@ -122,7 +122,7 @@ impl Files for Watched {
     fn try_describe(&self, root: Root, about: &About, attributes: &Attributes) -> io::Result<()> {
         self.real.try_describe(root, about, attributes)
     }
-    // These would wait for what all other tests have written. The simulation cuts the power.
+    // Skip syncs, which would wait for the writes of all other tests. The simulation covers power cuts.
     fn sync_directory(&self, _: Place<'_>) -> io::Result<()> {
         Ok(())
     }
@@ -181,7 +181,7 @@ impl Host {
         self.files = self.watched.clone();
     }
 
-    /// Roots of the same names in another directory.
+    /// Returns roots with the same names in another directory.
     pub(super) fn elsewhere(&self, directory: &Path) -> Arc<dyn Files> {
         let roots: Vec<&str> = self.files.roots().iter().map(String::as_str).collect();
         watched(self.path("own"), directory, &roots)
@@ -223,7 +223,7 @@ fn watched(own: PathBuf, directory: &Path, roots: &[&str]) -> Arc<Watched> {
     })
 }
 
-/// All that a copy keeps, by path, found without the copier's port.
+/// Everything that a copy preserves, by path. It is read directly, not through the copier's port.
 pub(super) type Picture = BTreeMap<PathBuf, String>;
 
 pub(super) fn picture(directory: &Path, roots: &[String]) -> Picture {
@@ -262,7 +262,7 @@ pub(super) fn picture(directory: &Path, roots: &[String]) -> Picture {
     picture
 }
 
-/// Lets the kernel's clock tick. The clock of the copier is ahead, so it trusts stamps that it otherwise would not.
+/// Waits for the kernel's clock to tick. The copier's clock is ahead, so it trusts stamps that it normally would not.
 pub(super) fn tick() {
     let now = || rustix::time::clock_gettime(rustix::time::ClockId::RealtimeCoarse);
     for _ in 0..2 {
@@ -273,7 +273,7 @@ pub(super) fn tick() {
     }
 }
 
-/// What a test's writer heeds.
+/// The pause state that a test's writer obeys.
 #[derive(Default)]
 pub(super) struct Pauses {
     pub(super) is_frozen: AtomicBool,
@@ -322,7 +322,7 @@ impl CopierBed {
         Self { owner, standby, term: 1, pauses: Arc::default() }
     }
 
-    /// Has both hosts keep earlier copies of these ages.
+    /// Makes both hosts keep earlier copies of these ages.
     pub(super) fn keep(&mut self, ages: &[Duration]) {
         let keeping = Keeping { ages: ages.to_vec(), owner_since: Some(self.term), tells_counter: true };
         self.owner.site.set_keeping(keeping.clone());
@@ -341,7 +341,8 @@ impl CopierBed {
         }
     }
 
-    /// Every frame passes `forward`, which is told whether it is the owner's, and ends the connection by `false`.
+    /// Passes every frame through `forward`, along with whether the owner sent it. Returning `false` closes the
+    /// connection.
     pub(super) async fn through(&mut self, sending: Sending, forward: impl Fn(bool, &mut Vec<u8>) -> bool) -> Outcomes {
         let ((mut owner, near), (far, mut standby)) = (duplex(1 << 16), duplex(1 << 16));
         let ((from_owner, to_owner), (from_standby, to_standby)) = (split(near), split(far));
@@ -394,7 +395,7 @@ impl CopierBed {
         received
     }
 
-    /// The two hosts change their roles, as after a move that has ended with this copy.
+    /// Swaps the roles of the two hosts, as after a move that finished with this copy.
     pub(super) async fn swap(&mut self, generation: postroad_copier::Generation) {
         std::mem::swap(&mut self.owner, &mut self.standby);
         self.term += 1;

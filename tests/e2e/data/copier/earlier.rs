@@ -1,4 +1,4 @@
-//! Earlier copies, and restores from them.
+//! Tests earlier copies, and restoring from them.
 
 use std::{
     collections::BTreeMap,
@@ -48,7 +48,7 @@ async fn fetch(restore: &mut Restore, files: &Arc<dyn Files>, standby: &mut Host
     assert_eq!(fetched, Ok(Vec::new()), "{moment:?}");
 }
 
-/// Writes a moment over the owner's files. Only the writing may fail.
+/// Overwrites the owner's files with a restore point. Only the writing step may fail.
 async fn restore(bed: &mut CopierBed, moment: Moment) -> Result<(), Error> {
     let files = bed.owner.files.clone();
     let mut restore = Restore::begin(&mut bed.owner.site, &files).await.unwrap();
@@ -60,7 +60,7 @@ async fn restore(bed: &mut CopierBed, moment: Moment) -> Result<(), Error> {
     written
 }
 
-/// Has the owner write a moment into a new directory, and returns what is there.
+/// Makes the owner write a restore point to a new directory, and returns the directory's contents.
 async fn write_elsewhere(bed: &mut CopierBed, moment: Moment) -> Picture {
     let directory = tempfile::tempdir().unwrap();
     let files = bed.owner.elsewhere(directory.path());
@@ -80,7 +80,7 @@ fn make_odd_entries(owner: &Host) {
     overwrite(&owner.path("data/sparse"), 16 * BLOCK, b"end");
     symlink("same", owner.path("data/link")).unwrap();
     owner.files.make(Place { root: Root::Data(0), path: b"fifo" }, New::Fifo).unwrap();
-    // Not every file system has attributes.
+    // Not every file system supports extended attributes.
     let _ = setxattr(owner.path("data/marked"), "user.earlier", b"1", XattrFlags::empty());
 }
 
@@ -104,7 +104,8 @@ fn change_odd_entries(owner: &Host) {
     fs::hard_link(owner.path("single"), owner.path("outside/single")).unwrap();
 }
 
-/// A bed whose standby keeps an earlier copy of odd entries. Returns the moment of that copy, and what it holds.
+/// Returns an environment whose standby keeps an earlier copy of unusual entries, and that copy's restore point and
+/// contents.
 async fn bed_with_earlier_copy() -> (CopierBed, Moment, Picture) {
     let mut bed = CopierBed::new(&[]).await;
     bed.keep(&[DAY]);
@@ -193,7 +194,7 @@ async fn a_copy_that_deletes_the_data_waits_until_the_one_before_can_be_held() {
     let whole = bed.owner.picture();
     fs::remove_file(bed.owner.path("data/large")).unwrap();
 
-    // Beside the reserve of 5 MB, not even one block fits.
+    // After the 5 MB reserve, not even one block fits.
     bed.standby.watched.free.store(5_030_000, Relaxed);
     assert!(matches!(bed.try_copy(bed.sending()).await.0, Err(Error::NoRoom(_))));
     assert_eq!(bed.standby.stand_by(1).await.unwrap().copy, Some(first));
@@ -217,7 +218,7 @@ async fn the_first_earlier_copy_is_one_with_files() {
     assert!(matches!(&earlier[..], [copy] if copy.files == 1), "{earlier:?}");
 }
 
-/// What the owner's files were, from each of these times on. It needs a paused clock.
+/// The owner's files as of each of these times. It requires a paused clock.
 struct History {
     clock: TestClock,
     pictures: BTreeMap<WallTime, Picture>,
@@ -234,7 +235,7 @@ impl History {
     }
 }
 
-/// All that the two hosts list.
+/// Returns all restore points that the two hosts list.
 async fn moments(bed: &mut CopierBed) -> Vec<Moment> {
     let mut moments = Vec::new();
     for (host, is_on_standby) in [(&mut bed.owner, false), (&mut bed.standby, true)] {
@@ -245,7 +246,7 @@ async fn moments(bed: &mut CopierBed) -> Vec<Moment> {
     moments
 }
 
-/// Makes a copy or a move, to a standby that may fail at any write.
+/// Runs a copy or a move to a standby that may fail at any write.
 async fn copy_or_move(bed: &mut CopierBed, random: &mut StdRng) {
     let mut writes = if random.random_ratio(1, 4) { random.random_range(0..40) } else { u32::MAX };
     bed.standby.watched.hook(move |call, _| {

@@ -1,4 +1,4 @@
-//! Peers that send what they like, and containers that leave links and FIFOs where files were.
+//! Tests peers that send arbitrary data, and containers that replace files with links and FIFOs.
 
 use std::{cell::Cell, fs, os::unix::fs::symlink, sync::atomic::Ordering::Relaxed, time::Duration};
 
@@ -81,7 +81,8 @@ async fn a_frame_with_any_byte_changed_leaves_a_whole_generation() {
         bed.owner.write(&format!("data/{}", round % 3), [round]);
         let (left, at, byte) = (Cell::new(random.random_range(0..7)), random.random_range(0..300), random.random());
         let spoil = |_, frame: &mut Vec<u8>| {
-            // The commit's numbers are the owner's word, and its counter could outbid all later ones.
+            // Leave the commit alone. Its numbers are taken on trust, and a corrupted counter could exceed all later
+            // counters.
             if left.replace(left.get() - 1) == 0 && frame[9] != 9 {
                 let at = 8 + at % (frame.len() - 8);
                 frame[at] = byte;

@@ -1,4 +1,5 @@
-//! Real databases shrink their files without a deletion alert, and `rm -rf` of the same files raises one.
+//! Tests that real databases can shrink their files without a deletion alert, while `rm -rf` of the same files raises
+//! one.
 
 use std::{fs, path::Path, process::Command, sync::atomic::Ordering::Relaxed, time::Duration};
 

@@ -1,4 +1,4 @@
-//! Seeded trees that change while they are copied, to a standby that fails at any call.
+//! Tests seeded random trees that change while they are copied to a standby that may fail at any call.
 
 use std::{
     fs, io,
@@ -12,7 +12,7 @@ use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};
 
 use super::bed::{CopierBed, Picture, picture, tick};
 
-/// One change among few names, so that they collide. Most fail, which is as good.
+/// Makes one random change, using few names so that they collide. Most changes fail, which is fine.
 pub(super) fn change(random: &mut StdRng, data: &Path) -> io::Result<()> {
     let mut name = || {
         let depth = [1, 1, 1, 2, 2, 3][random.random_range(0..6)];

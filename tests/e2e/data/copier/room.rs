@@ -1,4 +1,4 @@
-//! Standbys that are short of room, or that fail while they prepare for a copy.
+//! Tests standbys that are low on disk space, or that fail while preparing for a copy.
 
 use std::{
     env, fs, io, os::unix::fs::MetadataExt as _, path::Path, process::Command, sync::atomic::Ordering::Relaxed,
@@ -14,10 +14,10 @@ use super::{
     noise, overwrite,
 };
 
-/// Set in the process that has mounts of its own.
+/// Set in the process that has its own mount namespace.
 const INSIDE: &str = "POSTROAD_TEST_MOUNTS";
 
-/// Whether the mounts of this process end with it. If not, the test has been run in such a process, or was skipped.
+/// Whether this process has its own mount namespace. If not, the test was rerun in such a process, or was skipped.
 fn has_own_mounts() -> bool {
     if env::var_os(INSIDE).is_some() {
         return true;
@@ -35,7 +35,7 @@ fn free_blocks_and_inodes(path: &Path) -> (u64, u64) {
     (system.f_bfree, system.f_ffree)
 }
 
-/// The bed reports ample room, so only the kernel refuses the copy that follows `change`.
+/// The environment reports plenty of free space, so only the kernel fails the copy that follows `change`.
 async fn overfill_standby(change: fn(&Host)) {
     if !has_own_mounts() {
         return;

@@ -1,4 +1,4 @@
-//! Whatever fails on the standby, it keeps a generation that can be promoted, and can restore what it lists.
+//! Tests that after any failure, the standby keeps a generation that can be promoted, and can restore what it lists.
 
 use postroad_copier::{Ending, Error};
 use postroad_simulations::{data::SimData, owners::name, world::host};

@@ -1,4 +1,4 @@
-//! A held copy is either intact or no longer listed.
+//! Tests that a held copy is either intact or no longer listed.
 
 use postroad_copier::{Hold, dropped_by_promotion};
 use postroad_core::time::WallTime;

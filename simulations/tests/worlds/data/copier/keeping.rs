@@ -1,4 +1,4 @@
-//! Which earlier copies a standby keeps, and what it does when room is short or its owner was set back.
+//! Tests which earlier copies a standby keeps, and what it does when disk space is low or its owner was rolled back.
 
 use postroad_copier::{EarlierCopy, Ending, Error, Hold};
 use postroad_core::time::WallTime;
@@ -24,7 +24,7 @@ impl Pair {
         *earlier.iter().find(|copy| copy.hold == Some(hold)).unwrap_or_else(|| panic!("no {hold:?} in {earlier:?}"))
     }
 
-    /// Sends a copy that the standby must refuse without a change of its files, and returns the reason.
+    /// Sends a copy that the standby must reject without changing its files, and returns the error.
     async fn refusal(&mut self) -> Error {
         let before = self.data.image(host(self.standby.index));
         let (sent, _) = self.transfer(Ending::Freeze, Mishap::None).await;
@@ -211,7 +211,7 @@ fn an_owner_that_was_set_back_is_refused_until_it_is_accepted_and_then_the_copy_
         pair.data.set_back(host(0));
         pair.owner = Node::start(&pair.data, &pair.clocks, 0);
         pair.data.start(host(0), &name());
-        // From the second try on, the owner's counter is higher than the standby's.
+        // From the second attempt on, the owner's counter is higher than the standby's.
         for _ in 0..4 {
             let refusal = pair.refusal().await;
             assert!(matches!(&refusal, Error::Unsound(why) if why.contains("set back")), "{refusal}");

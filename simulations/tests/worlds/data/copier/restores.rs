@@ -1,4 +1,4 @@
-//! A restore gives exactly its moment, can be undone, and never leaves a mix.
+//! Tests that a restore yields exactly its restore point, can be undone, and never leaves a mix of old and new files.
 
 use std::io::ErrorKind;
 
@@ -14,14 +14,14 @@ use tokio::{io::duplex, time::sleep};
 use super::{CHANGES, FILES, Node, PLATFORM, Pair, Side, WORKLOAD};
 use crate::support::{cases, run, seconds};
 
-/// What strikes a call on the owner.
+/// The fault that is injected into a call on the owner.
 #[derive(Clone, Copy, Debug)]
 enum Strike {
     PowerCut,
     Failure { kind: ErrorKind, lasts: bool },
 }
 
-/// A pair whose standby has an earlier copy, with the moment and the files of that copy.
+/// Returns a pair whose standby has an earlier copy, and the time and files of that copy.
 async fn pair_with_earlier_copy() -> (Pair, WallTime, Image) {
     let mut pair = Pair::with_copy(&FILES).await;
     let files = pair.data.image(host(1));
@@ -33,7 +33,7 @@ async fn pair_with_earlier_copy() -> (Pair, WallTime, Image) {
 }
 
 impl Pair {
-    /// Takes the steps of an archivist, and returns the files that the restore has replaced.
+    /// Performs the archivist's steps for a restore, and returns the files that the restore replaced.
     async fn restore(&mut self, from: Side, taken: WallTime) -> Result<Image, Error> {
         let Self { data, owner, standby, term, .. } = self;
         let files = owner.port.files();
@@ -83,7 +83,7 @@ fn a_restore_gives_the_moment_and_its_undo_the_files_that_it_has_replaced() {
     });
 }
 
-/// Returns whether the restore has come as far as this call.
+/// Injects the fault into this call of a restore. Returns whether the restore reached that call.
 async fn restore_with(strike: Strike, call: u64) -> bool {
     println!("{strike:?} at call {call}");
     let (mut pair, taken, moment) = pair_with_earlier_copy().await;
@@ -129,7 +129,7 @@ fn after_a_power_cut_at_any_call_the_files_are_those_from_before_or_the_moment()
 #[test]
 fn after_a_failure_of_any_call_the_files_are_those_from_before_or_the_moment() {
     for (number, kind) in SimData::ERRORS.into_iter().enumerate() {
-        // A restore ends at its first error, so it matters little whether that lasts.
+        // A restore stops at its first error, so it hardly matters whether the failure lasts.
         strike_each_call(Strike::Failure { kind, lasts: number == 0 }, 1 + 8 * number);
     }
 }
