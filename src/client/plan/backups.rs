@@ -1,5 +1,5 @@
-//! Follows backups that were asked for to their end. The request is in the cluster's log, so it needs neither this
-//! client nor the present leader.
+//! Follows requested backups until they finish. The request is stored in the cluster's log, so it depends on neither
+//! this client nor the current leader.
 
 use std::{
     thread::sleep,
@@ -22,15 +22,15 @@ use crate::{Client, answer::read};
 
 const ASK_EVERY: Duration = Duration::from_millis(500);
 
-/// How long the command waits while no backup of a workload runs, or no node answers. The leader begins the next one
-/// within seconds, unless that waits for a move or a restore.
+/// How long the command waits while no workload backup is running or no node responds. The leader starts the next
+/// backup within seconds, unless it has to wait for a move or a restore.
 const IDLE_MAX: Duration = Duration::from_mins(3);
 
-/// How long `backups list` waits for the repositories. One takes a second or two, unless its storage is down.
+/// How long `backups list` waits for the repositories. Listing one takes a second or two, unless its storage is down.
 const LISTING_MAX: Duration = Duration::from_secs(15);
 
-/// Compares each last backup in the page with its repository, and corrects the page if the backup was deleted from
-/// outside. Returns a warning for each such backup, and for each repository that could not be read.
+/// Compares each last backup in the page with its repository, and corrects the page if the backup was deleted
+/// externally. Returns a warning for each such backup, and for each repository that could not be read.
 pub fn compare_with_repositories(client: &Client, page: &mut BackupPage) -> Result<Vec<String>, Failure> {
     let mut owners = Vec::new();
     let mut tasks = Vec::new();
@@ -61,7 +61,8 @@ pub fn compare_with_repositories(client: &Client, page: &mut BackupPage) -> Resu
     Ok(warnings)
 }
 
-/// A node that is too old to list a repository says nothing about its backups.
+/// The warning for an unreadable repository. There is none if the node is only too old to list it, because that says
+/// nothing about the backups.
 fn unreadable_warning(subject: &str, failure: &Failure) -> Option<String> {
     if jobs::is_too_old(failure) {
         return None;
@@ -72,7 +73,7 @@ fn unreadable_warning(subject: &str, failure: &Failure) -> Option<String> {
     ))
 }
 
-/// If the repository does not have the last backup, puts its newest one in that place and returns true.
+/// If the last backup is missing from the repository, replaces it with the newest one there and returns `true`.
 fn replace_missing_last(backup: &mut BackupStatus, listed: &[ListedBackup], now: WallTime) -> bool {
     let Some(last) = &backup.last else { return false };
     if listed.iter().any(|listed| is_same_snapshot(&listed.snapshot, &last.snapshot)) {
@@ -88,7 +89,7 @@ fn replace_missing_last(backup: &mut BackupStatus, listed: &[ListedBackup], now:
     true
 }
 
-/// Which backups a command is about. The cluster's own is always among them.
+/// The backups that a command applies to. The backup of the cluster state is always included.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Scope<'a> {
     All,
@@ -96,7 +97,7 @@ pub enum Scope<'a> {
     Workload(&'a Name),
 }
 
-/// The backups in a scope. The cluster's own has no name.
+/// Returns the backups in a scope, each with its workload's name, or `None` for the cluster state.
 pub fn asked_for<'a>(page: &'a BackupPage, scope: Scope<'_>) -> Vec<(Option<&'a Name>, &'a BackupStatus)> {
     let mut found = Vec::new();
     if let Some(cluster) = &page.cluster {
@@ -110,7 +111,7 @@ pub fn asked_for<'a>(page: &'a BackupPage, scope: Scope<'_>) -> Vec<(Option<&'a 
     found
 }
 
-/// How the backups that the log entry `entry` has asked for have ended, if all of them have.
+/// Returns the outcome of the backups that the log entry `entry` requested, or `None` until all of them have finished.
 fn verdict(page: &BackupPage, entry: u64, scope: Scope<'_>) -> Option<Outcome> {
     let backups = asked_for(page, scope);
     if page.as_of < entry || backups.iter().any(|(_, backup)| backup.is_requested) {
@@ -123,7 +124,8 @@ fn verdict(page: &BackupPage, entry: u64, scope: Scope<'_>) -> Option<Outcome> {
     Some(if has_failed { Outcome::Failed } else { Outcome::Done })
 }
 
-/// Waits until those backups have ended. `first` is the answer to the request, and the last answer is returned.
+/// Waits until the requested backups have finished. `first` is the response to the request. The result includes the
+/// last response.
 pub fn follow(
     client: &Client,
     first: Output,
@@ -147,7 +149,7 @@ pub fn follow(
         match client.call(endpoint::BACKUPS_PAGE.request()) {
             Ok((newer, newer_answer)) => {
                 is_unreachable = false;
-                // The only warning of this page is that the leader did not confirm it.
+                // The only possible warning for this page is that the leader did not confirm it.
                 if newer_answer.warnings.is_empty() {
                     // A backup may be queued behind those of other workloads.
                     if newer.workloads.values().any(|backup| backup.running.is_some()) {

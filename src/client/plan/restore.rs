@@ -1,5 +1,5 @@
-//! Lists a workload's backups, and follows a restore to its end. A restore is recorded in the cluster's log, so it
-//! depends on neither this client nor the current leader.
+//! Lists a workload's backups, and follows a restore until it finishes. A restore is recorded in the cluster's log, so
+//! it depends on neither this client nor the current leader.
 
 use std::time::{Duration, Instant};
 
@@ -24,10 +24,12 @@ use super::{
 };
 use crate::Client;
 
-/// How long a restore is followed while its host is silent. A reboot takes less, and the restore itself goes on waiting.
+/// How long to keep following a restore while its host is unreachable. This is longer than a reboot. The restore itself
+/// keeps waiting after the client gives up.
 const HOST_SILENCE_MAX: Duration = Duration::from_mins(3);
 
-/// How long the replica is watched after a restore, for the length of the gap. A database recovers sooner.
+/// How long to wait for the replica after a restore, in order to measure the downtime. A database recovers within this
+/// time.
 const START_MAX: Duration = Duration::from_mins(2);
 
 /// How long a host may keep reporting missing images after a restore that should have loaded them.
@@ -47,18 +49,19 @@ pub fn source(point: &Moment) -> MomentSource {
     }
 }
 
-/// How following a restore has ended.
+/// The result of following a restore.
 #[derive(Clone, Debug)]
 pub struct Followed {
     pub outcome: Outcome,
     pub view: View,
-    /// What the cluster says of the restore's end.
+    /// The outcome that the cluster reported.
     pub ended: Option<RestoreOutcomeStatus>,
-    /// From the last answer before the stop to the first in which a replica serves again, if both were seen.
+    /// The downtime, from the last response before the stop to the first response in which a replica is serving again.
+    /// `None` unless both were observed.
     pub gap: Option<Duration>,
 }
 
-/// Follows the restore that the log entry `id` has begun, until it has ended and the replica serves or fails.
+/// Follows the restore that the log entry `id` started, until it has finished and the replica is serving or has failed.
 pub fn follow(
     client: &Client,
     first: Output,
@@ -101,7 +104,7 @@ pub fn follow(
     Ok(Followed { outcome, view: watch.view, ended, gap })
 }
 
-/// Whether a replica has come to serve.
+/// Waits for a replica to start serving, and returns whether one did.
 fn await_start(watch: &mut Watch<'_>, report: &mut dyn FnMut(Progress<'_>)) -> Result<bool, Failure> {
     let began = Instant::now();
     let failed = watch.view.workload.status.as_ref().and_then(WorkloadStatus::last_failure);

@@ -1,11 +1,14 @@
-//! The node's port to the data of workloads on this host: where it is, and whether it can be copied soundly.
+//! Implements the node's port to workload data on this host. It locates the data, and checks that it can be copied
+//! safely.
 //!
-//! - `fitness`: the paths and file systems that are refused
-//! - `rights`: the user whose rights the copier has
-//! - `measure`: what a copy would take
-//! - `scratch`: where a backup or a restore keeps files for a while
-//! - `staging`: which disk has the space for those files; `overflow`: the copier's packs on another disk
-//! - `directory`: a restore beside the data; `layout`: where the roots are there, and in a stage
+//! - `fitness`: the paths and file systems that are rejected
+//! - `rights`: the user that the copier acts as
+//! - `measure`: estimates the cost of a copy
+//! - `scratch`: the temporary files of backups and restores
+//! - `staging`: chooses a disk with enough space for those files
+//! - `overflow`: stores the copier's packs on another disk
+//! - `directory`: restores into a separate directory
+//! - `layout`: the paths of the roots in such a directory, and in a staging copy
 //! - `backups`: the port to restic
 
 mod backups;
@@ -57,47 +60,48 @@ use super::{
     },
 };
 
-/// Where the copier has its own directory for each workload, in the data directory.
+/// The subdirectory of the data directory that holds the copier's directory for each workload.
 const DIRECTORY: &str = "copies";
 
-/// Two names in that directory: a path that never exists, and one that is always empty. No workload has such a name.
+/// Two placeholders in that directory: a path that never exists, and a directory that is always empty. Neither is a
+/// valid workload name.
 const NOWHERE: &str = ".nowhere";
 const EMPTY: &str = ".empty";
 
-/// How long finding the data may take. An engine's call ends sooner, and a look at a network share may never end.
+/// The timeout for locating the data. Engine calls time out sooner, but accessing a network share may hang forever.
 const OPEN_MAX: Duration = Duration::from_mins(1);
 
 #[derive(Clone, Debug)]
 pub(super) struct SystemData {
     /// The node's data directory.
     node: PathBuf,
-    /// The host's `workload.run`. A host that has turned it off still has its records.
+    /// The host's `workload.run` setting. A host that has disabled it still keeps its records.
     is_host: bool,
     /// The host's `workload.users`.
     pub(super) allowed_users: Option<Vec<String>>,
     pub(super) engine: Option<SystemEngine>,
     scratches: Scratches,
-    /// Held while restic makes a repository. Two that make one at once would spoil it.
+    /// Held while restic creates a repository, because two concurrent attempts would corrupt it.
     creating_repository: Arc<Mutex<()>>,
 }
 
-/// A root, as this host has it.
+/// A root and its location on this host.
 #[derive(Clone)]
 struct Found {
     root: DataRoot,
-    /// Without symbolic links.
+    /// The path with all symbolic links resolved.
     path: PathBuf,
     refusal: Option<String>,
 }
 
 impl Found {
-    /// The roots at other paths than their own.
+    /// Pairs roots with paths other than their real locations.
     fn at(roots: Vec<DataRoot>, paths: Vec<PathBuf>) -> Vec<Self> {
         roots.into_iter().zip(paths).map(|(root, path)| Self { root, path, refusal: None }).collect()
     }
 }
 
-/// Data that is fit for its purpose.
+/// Data that has passed the checks for its purpose.
 struct Checked {
     all: Vec<Found>,
     user: Option<FileUser>,
@@ -122,7 +126,7 @@ async fn in_time<T>(work: impl Future<Output = Result<T, Error>>) -> Result<T, E
     timeout(OPEN_MAX, work).await.map_err(late)?
 }
 
-/// Makes a directory and those above it, so that they outlast a power cut.
+/// Creates a directory and its parents, and syncs them so that they survive a power failure.
 fn make_directory(path: &Path, mode: u32) -> io::Result<()> {
     let Some(parent) = path.parent() else { return Ok(()) };
     if path.exists() {
@@ -130,12 +134,12 @@ fn make_directory(path: &Path, mode: u32) -> io::Result<()> {
     }
     make_directory(parent, mode)?;
     DirBuilder::new().recursive(true).mode(mode).create(path)?;
-    // The node's umask would shut a replica's user out.
+    // Set the mode explicitly, because the node's umask would lock out a replica's user.
     fs::set_permissions(path, Permissions::from_mode(mode))?;
     File::open(parent)?.sync_all()
 }
 
-/// Makes the directory above a root, with the rights that the copier has for that root.
+/// Creates a root's parent directory, as the user that the copier uses for that root.
 fn make_parent(path: &Path, user: Option<&FileUser>) -> io::Result<()> {
     let Some(user) = user else { return make_directory(path, 0o755) };
     user.act(|| make_directory(path, 0o755)).map_err(|error| {
@@ -173,11 +177,11 @@ impl SystemData {
         Err(Error::Unsound("this host runs no workloads. Set run under [workload] in its postroad.toml".to_owned()))
     }
 
-    /// The user whose rights the copier has for the data of this program, if not the node's.
+    /// The user that the copier acts as for this program's data, or `None` for the node's own user.
     async fn user_for(&self, program: &ProgramSpec) -> Result<Option<FileUser>, Error> {
         let Some(allowed) = self.allowed_users.clone() else { return Ok(None) };
         if program.workload_kind().needs_engine() {
-            // The limit does not apply to containers, provided that the host allows those.
+            // The restriction does not apply to containers, provided that the host allows containers.
             self.engine()?;
             return Ok(None);
         }
@@ -185,7 +189,7 @@ impl SystemData {
         on_disk(move || Ok(rights::for_process(&settings, &allowed))).await?
     }
 
-    /// Finds a root, and judges its place. It makes nothing.
+    /// Locates a root, and checks whether its location is suitable. Creates nothing.
     async fn find(&self, workload: &Name, root: &DataRoot) -> Result<Found, Error> {
         self.require_host()?;
         let volume = match root {
@@ -198,7 +202,7 @@ impl SystemData {
         on_disk(move || {
             let (path, refusal) = match volume {
                 Volume::Missing => (this.own(NOWHERE), None),
-                // Its directory comes and goes with its containers. The owner may run on it all the same.
+                // The volume's directory only exists while its containers do. The owner may still run on it.
                 Volume::Elsewhere(what) => (this.own(EMPTY), Some(fitness::elsewhere(&what))),
                 Volume::Kept(path) => {
                     let path = fitness::resolve(&path)?;
@@ -234,8 +238,8 @@ impl SystemData {
         Ok(all)
     }
 
-    /// Refuses the roots to which others have the `refused` access, or more. Returns a container of the workload itself
-    /// that runs on one.
+    /// Marks a root as rejected if others have at least the `refused` level of access to it. Returns the name of one of
+    /// the workload's own containers that is running on a root, if any.
     async fn check_users(
         &self,
         workload: &Name,
@@ -247,7 +251,7 @@ impl SystemData {
         let users = match &self.engine {
             _ if all.is_empty() => return Ok(None),
             _ if needs_engine => self.engine()?.users().await.map_err(engine_failed)?,
-            // A process depends on no engine, and so its copies do not.
+            // Ignore engine errors. A process does not depend on the engine, so its copies must not either.
             Some(engine) => engine.users().await.unwrap_or_default(),
             None => return Ok(None),
         };
@@ -310,15 +314,16 @@ impl SystemData {
         .await
     }
 
-    /// Finds the data, refuses what is unfit for the purpose, and makes what that needs.
+    /// Locates the data, rejects it if it is unsuitable for the purpose, and creates anything that the purpose
+    /// requires.
     async fn check(&self, WantedData { workload, roots, program, purpose }: WantedData) -> Result<Checked, Error> {
         let mut all = self.find_all(&workload, &roots).await?;
         let mut platform = String::new();
         let user = if all.is_empty() { None } else { self.user_for(&program).await? };
         if purpose != DataPurpose::Look && !all.is_empty() {
             let needs_engine = program.workload_kind().needs_engine();
-            // A container for backups often runs all the time, so no copy, move or promotion may wait for a reader. But a
-            // reader may be rescuing the files that a discard would delete.
+            // Backup containers often run permanently, so a reader must not block a copy, move or promotion. It does
+            // block a discard, because the reader may be rescuing the files that would be deleted.
             let refused = if purpose == DataPurpose::Discard { Access::Reads } else { Access::Writes };
             let running = self.check_users(&workload, &mut all, &[], needs_engine, refused).await?;
             refuse_unfit(&all)?;
@@ -335,12 +340,12 @@ impl SystemData {
                 all = self.find_all(&workload, &roots).await?;
                 refuse_unfit(&all)?;
             }
-            // Otherwise the copier would make a directory in the place of a volume that was pruned just now.
+            // Otherwise the copier would create a directory in place of a volume that was just pruned.
             if let Some(found) = all.iter().find(|found| found.path == self.own(NOWHERE)) {
                 return Err(Error::Failed(format!("{} was removed as soon as it was made", found.root)));
             }
             let above: Vec<PathBuf> = all.iter().filter_map(|found| found.path.parent().map(Path::to_owned)).collect();
-            // Release 0.3.0 would refuse to start with a directory that is open to others.
+            // Create this directory as private, because release 0.3.0 refuses to start if others can access it.
             let mounts = self.node.join(storage::DIRECTORY);
             if above.iter().any(|path| path.starts_with(&mounts)) {
                 on_disk(move || make_directory(&mounts, 0o700)).await?;
@@ -369,7 +374,7 @@ impl SystemData {
         let above: Vec<PathBuf> = paths.iter().filter_map(|path| path.parent().map(Path::to_owned)).collect();
         let renewed = scratch.clone();
         let disks = self.disks(&wanted.workload, &roots).await;
-        // This has no bound, because an earlier stage may have millions of files.
+        // This has no timeout, because an earlier staging copy may contain millions of files.
         on_disk(move || {
             renewed.clear()?;
             renewed.renew_in(disks.choose_for_data(scratch::DIRECTORY)?.as_deref())?;
@@ -379,14 +384,15 @@ impl SystemData {
         in_time(async {
             let Checked { all, user, .. } = self.check(wanted).await?;
             let data = self.files(Some(scratch.path.join("sender")), all, user).await?;
-            // Only the node can enter the stage, so it needs no limits.
+            // Only the node can enter the staging directory, so access to it need not be confined.
             let stage = self.files(Some(scratch.path.join("receiver")), Found::at(roots, paths), None).await?;
             Ok(Stage { data, stage })
         })
         .await
     }
 
-    /// Frees the room of what an earlier process has left. Nobody else would, if its workload was removed meanwhile.
+    /// Deletes the scratch directories that an earlier process left behind. Nothing else would delete them if their
+    /// workload has since been removed.
     fn clear_abandoned_scratches(&self) {
         for scratch in self.scratches.take_abandoned() {
             spawn_blocking(move || {
@@ -423,7 +429,7 @@ impl DataHost for SystemData {
     fn recorded(&self) -> Pending<Result<Vec<Name>, String>> {
         let this = self.clone();
         Box::pin(async move {
-            // A node asks this when it starts.
+            // The node calls this method at startup.
             this.clear_abandoned_scratches();
             on_disk(move || this.list()).await.map_err(|error| error.to_string())
         })

@@ -1,11 +1,11 @@
-//! The program restic, and its commands for one repository. It knows nothing of a workload's data.
+//! Runs restic commands against one repository. This module knows nothing about a workload's data.
 //!
-//! - `process`: one run of the program, and its bounds
-//! - `progress`: whether a long run still moves data
-//! - `causes`: why a run has failed
+//! - `process`: runs the program once, with limits
+//! - `progress`: detects a long run that has stalled
+//! - `causes`: classifies failures
 //! - `integrity`: the commands that verify and repair a repository
-//! - `output`: what a run prints
-//! - `tags`: what a snapshot records about itself in its tags
+//! - `output`: parses restic's output
+//! - `tags`: the metadata stored in a snapshot's tags
 
 mod causes;
 mod integrity;
@@ -48,57 +48,57 @@ use self::{
     output::{Listing, Release},
 };
 
-/// restic's cache and temporary files, in the data directory.
+/// The subdirectory of the data directory for restic's cache and temporary files.
 const DIRECTORY: &str = "restic";
 
-/// Ubuntu 22.04 has this release. Earlier ones may leave out the summary of a backup, or hide the errors of a restore.
+/// The oldest supported version, as in Ubuntu 22.04. Earlier ones may omit a backup's summary or hide restore errors.
 const OLDEST: Release = Release(0, 12, 1);
 
-/// The first release that can restore a hole without filling it.
+/// The first version that can restore sparse files without filling their holes.
 const RESTORES_HOLES: Release = Release(0, 15, 0);
 
-/// The first release that can leave an extended attribute out of a restore.
+/// The first version that can exclude an extended attribute from a restore.
 const EXCLUDES_ATTRIBUTES: Release = Release(0, 18, 0);
 
-/// restic takes a lock of this age for stale, without a look at its process.
+/// restic considers a lock of this age stale without checking its process.
 const LOCK_STALE_AFTER: Duration = Duration::from_mins(30);
 
 /// The tag of the snapshots that count as backups.
 const TAG: &str = "postroad";
 const WARM_UP_TAG: &str = "postroad-warm-up";
 
-/// The time of a warm-up. It is before that of every backup, so restic's `latest` passes over one that was left behind.
+/// The timestamp of warm-up snapshots. It is earlier than any backup, so restic's `latest` skips a leftover warm-up.
 const WARM_UP_TIME: WallTime = WallTime(0).after(Duration::from_hours(24));
 
-/// The most snapshots that one night removes, which bounds the command line.
+/// The maximum number of snapshots removed in one night, which limits the length of the command line.
 const FORGOTTEN_MAX: usize = 1_000;
 
-/// The host of the snapshots in the cluster's own repository.
+/// The host name of the snapshots in the cluster's own repository.
 const CLUSTER: &str = "cluster";
 
-/// The node's own variables that restic gets too.
+/// The environment variables that restic inherits from the node.
 const PASSED: [&str; 8] =
     ["HTTP_PROXY", "HTTPS_PROXY", "NO_PROXY", "SSL_CERT_DIR", "SSL_CERT_FILE", "http_proxy", "https_proxy", "no_proxy"];
 
-/// restic on this host, with what it needs to open one repository.
+/// The restic program on this host, with the settings needed to open one repository.
 #[derive(Clone)]
 pub(super) struct Restic {
     /// The node's data directory.
     node: PathBuf,
     release: Release,
     repository: String,
-    /// What the snapshots have in place of a host's name, so that they are one series whichever host makes them.
+    /// The value used as the snapshots' host name, so that they form one series regardless of which host makes them.
     host: String,
     password: SecretValue,
     variables: BTreeMap<String, String>,
     turn: Option<Turn>,
 }
 
-/// One command line of restic.
+/// One restic invocation.
 struct Call<'a> {
     words: Vec<OsString>,
     pace: Pace,
-    /// Where relative paths begin. Its parent gets the temporary files, because the node's disk may be too small.
+    /// The working directory. Temporary files go into its parent, because the node's disk may be too small.
     directory: Option<&'a Path>,
     input: &'a [u8],
 }
@@ -114,11 +114,11 @@ impl Call<'_> {
     }
 }
 
-/// Checks what the control plane has sent, since restic can read files and run programs with the node's rights.
+/// Validates the control plane's settings, because restic can read files and run programs with the node's privileges.
 fn checked_variables(repository: &Repository) -> Result<BTreeMap<String, String>, BackupError> {
     let refuse = |what: &str| failure(BackupCause::Other, what, "Set the location again with postroad backups set");
     location::check(&repository.location).map_err(|refusal| refuse(&refusal.message))?;
-    // A parser's error could repeat a value.
+    // Discard the parser's error, which could reveal a value.
     let variables: BTreeMap<String, String> = serde_json::from_slice(repository.variables.expose())
         .map_err(|_| refuse("the variables of the backups are unreadable"))?;
     if variables.keys().any(|name| !location::VARIABLES.contains(&name.as_str())) {
@@ -134,21 +134,21 @@ fn checked_id(snapshot: &str) -> Result<&str, BackupError> {
     Err(failure(BackupCause::Other, "that is not the id of a backup", "List the moments again, and choose another"))
 }
 
-/// The node's `PATH` without relative entries, which would lead among a workload's files.
+/// The node's `PATH` without relative entries, which would resolve to a workload's files.
 fn search_path() -> OsString {
     let path = env::var_os("PATH").unwrap_or_default();
     let absolute = env::join_paths(env::split_paths(&path).filter(|directory| directory.is_absolute()));
     absolute.ok().filter(|path| !path.is_empty()).unwrap_or_else(|| "/usr/local/bin:/usr/bin:/bin".into())
 }
 
-/// restic tests a young lock of its own host by sending SIGHUP to the process that the lock names. After a reboot, another
-/// program may have that number.
+/// Whether the host booted so recently that `restic unlock` is unsafe. restic tests a recent lock from its own host by
+/// sending SIGHUP to the process id in the lock. After a reboot, that id may belong to another program.
 fn has_just_booted() -> bool {
     let uptime = Duration::try_from(clock_gettime(ClockId::Boottime));
     uptime.is_ok_and(|uptime| uptime < LOCK_STALE_AFTER)
 }
 
-/// The repository with the login of a REST server, since releases before 0.16.1 know no variables for that.
+/// Adds a REST server's credentials to the repository URL, because restic before 0.16.1 has no variables for them.
 #[must_use]
 pub fn repository_with_login(repository: &str, variables: &BTreeMap<String, String>) -> String {
     if repository.starts_with("rest:")
@@ -175,7 +175,7 @@ fn not_started(error: &io::Error) -> BackupError {
 }
 
 impl Restic {
-    /// Finds the program. That happens for each use, so it may be installed while the node runs.
+    /// Locates restic. This happens on every use, so that restic can be installed while the node is running.
     pub(super) async fn find(node: &Path, repository: &Repository) -> Result<Self, BackupError> {
         let restic = Self {
             node: node.to_owned(),
@@ -208,12 +208,12 @@ impl Restic {
         }
     }
 
-    /// Keeps this turn for as long as a process of restic lives, which may be longer than its call.
+    /// Holds this scratch directory lock for as long as a restic process is alive, which may be longer than its call.
     pub(super) fn holding(self, turn: Turn) -> Self {
         Self { turn: Some(turn), ..self }
     }
 
-    /// The same for a repository at another place.
+    /// Returns the same settings for a repository at another path.
     pub(super) fn at(&self, repository: String) -> Self {
         Self { repository, ..self.clone() }
     }
@@ -232,7 +232,7 @@ impl Restic {
             }
         }
         command.envs(&self.variables);
-        // With a home of its own, restic finds no credentials of the node's user.
+        // A separate home directory prevents restic from finding the credentials of the node's user.
         command.env("PATH", search_path()).env("TZ", "UTC").env("HOME", &own);
         let temporary = call.directory.and_then(Path::parent).map_or_else(|| own.join("tmp"), Path::to_owned);
         command.env("RESTIC_CACHE_DIR", own.join("cache")).env("TMPDIR", temporary);
@@ -262,7 +262,7 @@ impl Restic {
         if ended.has_succeeded() { Ok(()) } else { Err(self.explain(ended)) }
     }
 
-    /// Runs a call once. Returns how it has ended, and its last document of JSON.
+    /// Runs a call once. Returns how it ended, and the last JSON document that it printed.
     async fn run_for_answer(&self, call: &Call<'_>) -> Result<(Ended, Vec<u8>), BackupError> {
         let mut answer = Vec::new();
         let keep_answer = |line: &[u8]| {
@@ -274,14 +274,14 @@ impl Restic {
         Ok((ended, answer))
     }
 
-    /// Runs a call, and again if a lock was in its way. A restic that was killed leaves its lock behind.
+    /// Runs a call. If the repository is locked, removes the stale locks of killed restic processes and retries once.
     async fn run_past_stale_locks(&self, call: &Call<'_>) -> Result<(Ended, Vec<u8>), BackupError> {
         let (ended, answer) = self.run_for_answer(call).await?;
         let is_locked = self.require_success(&ended).is_err_and(|error| error.cause == BackupCause::Locked);
         if !is_locked || has_just_booted() {
             return Ok((ended, answer));
         }
-        // This leaves every lock whose process may still run. If it fails, the second try says that the lock is there.
+        // `unlock` keeps every lock whose process may still be running. If it fails, the retry reports the lock.
         self.run_for_answer(&Call::new(Pace::Brief, &["unlock"])).await?;
         self.run_for_answer(call).await
     }
@@ -308,7 +308,7 @@ impl Restic {
             .with(format!("--time={}", output::time_argument(taken)))
     }
 
-    /// Stores these paths. The snapshot has a relative one as it is, without `directory` before it.
+    /// Backs up `paths`. Relative paths are stored as they are, without the `directory` prefix.
     pub(super) async fn back_up(
         &self,
         directory: &Path,
@@ -333,9 +333,9 @@ impl Restic {
         made.ok_or_else(output::unreadable)
     }
 
-    /// Stores a snapshot of one file at its top.
+    /// Stores a snapshot that contains a single top-level file.
     pub(super) async fn back_up_bytes(&self, name: &str, bytes: &[u8], taken: WallTime, tags: &Tags) -> BackupResult {
-        // The oldest release would compare the input with the file in the last snapshot.
+        // Without `--force`, the oldest version would compare the input with the file in the previous snapshot.
         let mut call = self
             .backup_call(TAG, taken, Pace::Background)
             .with("--force")
@@ -347,7 +347,7 @@ impl Restic {
         made.ok_or_else(output::unreadable)
     }
 
-    /// Runs a backup, and removes its snapshot if that is missing some files.
+    /// Runs a backup, and removes the resulting snapshot if it is missing some files.
     async fn store(&self, call: &Call<'_>, taken: WallTime) -> Result<(Ended, Option<MadeBackup>), BackupError> {
         let (ended, answer) = self.run_past_stale_locks(call).await?;
         let made = output::made_backup(&answer, taken);
@@ -362,12 +362,12 @@ impl Restic {
         Ok((ended, made))
     }
 
-    /// Uploads the contents of these absolute paths, and keeps no snapshot of them. The contents stay until a prune.
+    /// Uploads the contents of these absolute paths without keeping a snapshot. The data remains until the next prune.
     pub(super) async fn warm_up(&self, paths: &[PathBuf]) -> Result<(), BackupError> {
         let mut call = self.backup_call(WARM_UP_TAG, WARM_UP_TIME, Pace::Background).with("--");
         call.words.extend(paths.iter().map(OsString::from));
         let (ended, answer) = self.run_past_stale_locks(&call).await?;
-        // Files come and go meanwhile.
+        // An incomplete snapshot is expected, because files appear and disappear during the upload.
         if ended.outcome != Outcome::INCOMPLETE {
             self.require_success(&ended)?;
         }
@@ -383,10 +383,10 @@ impl Restic {
         self.ask(Call::new(Pace::Brief, &["forget", "--quiet", checked_id(snapshot)?])).await.map(drop)
     }
 
-    /// Removes these snapshots, and what a warm-up has left.
+    /// Removes these snapshots and any leftovers from a warm-up.
     ///
-    /// The prune is a call of its own. With `forget --prune`, some releases delete the data of a snapshot that they have
-    /// failed to remove, and which is then still listed.
+    /// Pruning is a separate call. With `forget --prune`, some versions delete the data of a snapshot that they failed
+    /// to remove, and that snapshot then remains listed.
     pub(super) async fn expire(&self, mut snapshots: Vec<String>) -> Result<(), BackupError> {
         snapshots.extend(self.snapshots_with(WARM_UP_TAG).await?.into_iter().map(|warm_up| warm_up.id));
         if snapshots.is_empty() {
@@ -400,20 +400,21 @@ impl Restic {
         self.ask(Call::new(Pace::Background, &["prune", "--quiet"])).await.map(drop)
     }
 
-    /// The backups, the oldest first.
+    /// Lists the backups, oldest first.
     pub(super) async fn snapshots(&self) -> Result<Vec<Snapshot>, BackupError> {
         self.snapshots_with(TAG).await
     }
 
-    /// No call that only reads takes a lock, so those work where the repository is locked or read-only. A prune at the
-    /// same time can make one fail, but cannot change what it gets, since restic checks the hash of everything.
+    /// Lists the snapshots with this tag. Read-only calls take no lock, so they work on a locked or read-only
+    /// repository. A concurrent prune can make one fail but cannot corrupt its result, because restic verifies all
+    /// hashes.
     async fn snapshots_with(&self, tag: &str) -> Result<Vec<Snapshot>, BackupError> {
         let call = Call::new(Pace::Brief, &["snapshots", "--json", "--no-lock"]);
         let answer = self.ask(call.with(format!("--host={}", self.host)).with(format!("--tag={tag}"))).await?;
         parse_snapshots(&answer).ok_or_else(output::unreadable)
     }
 
-    /// Reads the list of a snapshot's files, and refuses one that is not safe to restore.
+    /// Lists a snapshot's files, and rejects the snapshot if it is not safe to restore.
     pub(super) async fn contents(&self, snapshot: &str) -> Result<Contents, BackupError> {
         let call = Call::new(Pace::Awaited, &["ls", "--json", "--no-lock", checked_id(snapshot)?]);
         let mut listing = Listing::default();
@@ -422,7 +423,7 @@ impl Restic {
         listing.finish()
     }
 
-    /// The first bytes of a file in a snapshot.
+    /// Reads the first `bytes_max` bytes of a file in a snapshot.
     pub(super) async fn read(&self, snapshot: &Contents, path: &str, bytes_max: usize) -> Result<Vec<u8>, BackupError> {
         let call = Call::new(Pace::Brief, &["dump", "--quiet", "--no-lock", &snapshot.id, path]);
         let mut bytes = Vec::new();
@@ -435,13 +436,13 @@ impl Restic {
         Ok(bytes)
     }
 
-    /// Writes all files of a snapshot below an empty directory.
+    /// Restores all files of a snapshot into an empty directory.
     pub(super) async fn restore(&self, snapshot: &Contents, target: &Path) -> Result<(), BackupError> {
         let mut call = Call::new(Pace::Awaited, &["restore", "--quiet", "--no-lock", &snapshot.id]);
         if self.restores_holes() {
             call = call.with("--sparse");
         }
-        // restic would try to remove the label that SELinux gives each new file, which the kernel refuses.
+        // Otherwise restic would try to remove the SELinux label of each new file, which the kernel does not allow.
         if self.release >= EXCLUDES_ATTRIBUTES {
             call = call.with("--exclude-xattr=security.selinux");
         }

@@ -1,4 +1,4 @@
-//! The handlers of `/api/backups`. The key and the variables go in, and no route gives them out.
+//! The handlers for `/api/backups`. The key and the environment variables are write-only: no route returns them.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -34,11 +34,11 @@ use crate::api::{ApiResult, ApiState, request::ApiRequest};
 /// 02:00 UTC.
 const DEFAULT_MINUTE_OF_DAY: u32 = 2 * 60;
 
-/// How long restic may try to open the location. The rest of the request has to fit into its 45 s too.
+/// The timeout for restic to open the location. It leaves time for the rest of the request, which is limited to 45 s.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(30);
 
 impl ApiState {
-    /// All backups, from any node.
+    /// Returns the status of all backups. This works on any node.
     pub(super) async fn backups_page(&self, call: &ApiRequest) -> ApiResult {
         if self.consensus().is_err() {
             return self.page_of_control(call).await;
@@ -59,7 +59,8 @@ impl ApiState {
         let present_minute = present.map(|target| target.minute_of_day);
         let minute_of_day = minute_of_day.or(present_minute).unwrap_or(DEFAULT_MINUTE_OF_DAY);
         let verify_days = verify_days.or(present.and_then(|target| target.verify_days));
-        // The credentials of one storage must not be sent to another.
+        // Reuse the stored variables only for the same location, so that one storage's credentials are never sent to
+        // another.
         let at_location =
             present.filter(|target| target.location.trim_end_matches('/') == location.trim_end_matches('/'));
         let variables = self.choose_variables(variables.as_ref(), at_location).await?;
@@ -106,14 +107,14 @@ impl ApiState {
 
     pub(super) async fn backups_disable(&self, _: &ApiRequest) -> ApiResult {
         let (state, _) = self.state().await?;
-        // Below that level they are off, and the log would refuse the action.
+        // Below that level, backups are already disabled and the log would reject the action.
         if state.check_level(Level(4)).is_err() {
             return self.describe_backups(None).await;
         }
         self.change_backups(BackupAction::Disable).await
     }
 
-    /// The variables as a JSON object: the given ones, or else those that the location has already.
+    /// Returns the variables as a JSON object: the given variables, or otherwise those already stored for the location.
     async fn choose_variables(
         &self,
         given: Option<&BTreeMap<String, String>>,
@@ -130,7 +131,7 @@ impl ApiState {
         })
     }
 
-    /// Opens the cluster's repository, or makes it. Returns whether it was missing.
+    /// Opens the cluster's repository, creating it if necessary. Returns whether it was missing.
     async fn open_cluster_repository(&self, repository: Repository) -> Result<bool, Failure> {
         let location = repository.location.clone();
         let opened = timeout(OPEN_TIMEOUT, self.open_or_make(repository)).await.unwrap_or_else(|_| {
@@ -177,7 +178,7 @@ impl ApiState {
     }
 }
 
-/// Whether the repository of a workload has gone missing. Its host makes it anew only after the backups are set again.
+/// Whether any workload's repository has gone missing. Its host recreates it only after backups are configured again.
 fn lacks_repository(state: &ClusterState) -> bool {
     let mut failures = state.workloads.workloads.values().filter_map(|record| record.backups.log.failure.as_ref());
     failures.any(|failure| failure.error.cause == BackupCause::Absent)

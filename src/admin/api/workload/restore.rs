@@ -1,5 +1,5 @@
-//! The handler that restores a workload's data, or releases held copies. It checks an order against what the hosts
-//! report, which the log's rules cannot see.
+//! The handler that restores a workload's data or releases held copies. It validates a request against the hosts'
+//! reports, which the log's rules cannot see.
 
 use std::collections::BTreeSet;
 
@@ -75,14 +75,14 @@ impl ApiState {
                 }
                 RestoreAction::UseRevision(revision)
             }
-            // This writes anywhere on a host, so it has the same limit as a command in a replica.
+            // This can write anywhere on a host, so it has the same restriction as running a command in a replica.
             WorkloadRestoreOrder::Begin { directory: Some(_), .. } if call.forwarded => {
                 let message = "another node may not have files written into a directory";
                 return Err(Refusal::new(code::NOT_ALLOWED, message, "Run the command on a control node").into());
             }
             WorkloadRestoreOrder::Begin { source, directory } => {
                 let status = self.reported_status(name).await?;
-                // Without a host, the rules say what the data waits for.
+                // If there is no host, the log's rules reject the restore and explain what the data is waiting for.
                 if let Some(host) = record.backup_host() {
                     status.check_host_for_restore(&named(&state, host))?;
                 }
@@ -92,7 +92,8 @@ impl ApiState {
         self.change_workload(WorkloadAction::Restore { name: name.clone(), action }, name).await
     }
 
-    /// A new leader has no reports yet, and would take every host for silent.
+    /// Returns the workload's status once the leader has its reports. A new leader has none yet, and would consider
+    /// every host unreachable.
     async fn reported_status(&self, name: &Name) -> Result<WorkloadStatus, Failure> {
         let has_leader = self.settled_facts().await.is_some();
         match self.workload_status(name).await {
@@ -105,7 +106,8 @@ impl ApiState {
     }
 }
 
-/// Only the host can tell whether a backup exists, and it does that before the workload stops.
+/// Converts a requested source into a restore order. A backup is not checked here, because only the host can tell
+/// whether it exists. The host checks that before the workload stops.
 fn to_order(
     state: &ClusterState,
     status: &WorkloadStatus,
@@ -123,7 +125,7 @@ fn to_order(
     }
 }
 
-/// The host and the time by which the log names a copy.
+/// Resolves a copy's id to the host and timestamp that identify it in the log.
 fn find_copy(state: &ClusterState, status: &WorkloadStatus, id: &str) -> Result<(NodeId, WallTime), Failure> {
     if let Some(copy) = status.kept_copies.iter().find(|copy| copy.id == id)
         && let Some(node) = &copy.node

@@ -1,9 +1,9 @@
-//! The node's port to restic, for the data on this host and for the cluster's own state.
+//! Implements the node's port to restic, for the data on this host and for the cluster state.
 //!
-//! - `upload`, `download`: how a workload's files get into a snapshot, and out of one
-//! - `survey`: what the files of a backup add up to
-//! - `manifest`: what a snapshot says about itself
-//! - `location`: what a directory needs to hold backups
+//! - `upload`, `download`: store a workload's files in a snapshot, and retrieve them
+//! - `survey`: measures the files of a backup
+//! - `manifest`: the metadata file in each snapshot
+//! - `location`: the requirements for a directory that holds backups
 
 mod download;
 mod location;
@@ -40,13 +40,14 @@ use crate::workload::{
 /// The only file in a snapshot of the cluster.
 const CLUSTER_FILE: &str = "cluster.backup";
 
-/// scrypt's work factor for that file, which takes 1 MiB. Its passphrase is a random key, which nobody can guess.
+/// The scrypt work factor for that file, which needs 1 MiB of memory. It can be low because the passphrase is a random
+/// key that cannot be guessed.
 const CLUSTER_WORK_FACTOR: u8 = 10;
 
-/// How long a look at a location's directory may take. On a network share it may never end.
+/// The timeout for accessing a location's directory, which may hang forever on a network share.
 const SHARE_TIME_MAX: Duration = Duration::from_secs(30);
 
-/// Works in the node's data directory.
+/// Runs blocking work in the node's data directory.
 async fn on_own_disk<T: Send + 'static>(
     work: impl FnOnce() -> io::Result<T> + Send + 'static,
 ) -> Result<T, BackupError> {
@@ -62,7 +63,7 @@ async fn on_own_disk<T: Send + 'static>(
     })
 }
 
-/// Works in the directory of a location.
+/// Runs blocking work in a location's directory, with a timeout.
 async fn on_share<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, BackupError> + Send + 'static,
 ) -> Result<T, BackupError> {
@@ -73,8 +74,10 @@ async fn on_share<T: Send + 'static>(
     Err(failure(BackupCause::Unreachable, "the directory of the backups does not answer", advice))
 }
 
-/// Makes a repository in a directory under another name first. So it is there whole or not at all, also if two hosts
-/// make it at once. Each would otherwise leave a key of its own, of which only one fits.
+/// Creates a repository under a temporary name and renames it into place.
+///
+/// This makes the creation atomic, even if two hosts attempt it concurrently. Otherwise each would add its own key, and
+/// only one of the keys would work.
 async fn create_by_renaming(restic: &Restic, path: String) -> Result<(), BackupError> {
     let mut random = [0; 8];
     SystemEntropy.fill(&mut random);
@@ -96,7 +99,7 @@ async fn create_by_renaming(restic: &Restic, path: String) -> Result<(), BackupE
 }
 
 impl SystemData {
-    /// restic for a repository, if this host has both.
+    /// Prepares restic for a repository. Fails if restic or the repository's directory is unavailable on this host.
     async fn restic(&self, repository: &Repository, purpose: Purpose) -> Result<Restic, BackupError> {
         let restic = Restic::find(&self.node, repository).await?;
         if location::is_directory(repository) {
@@ -107,8 +110,8 @@ impl SystemData {
         Ok(restic)
     }
 
-    /// restic for a call that locks the repository exclusively. The workload's next backup waits until the process of a
-    /// cancelled call has removed its lock.
+    /// Prepares restic for a call that locks the repository exclusively. If the call is cancelled, the workload's next
+    /// backup waits until its process has removed the lock.
     async fn exclusive_restic(&self, repository: &Repository) -> Result<Restic, BackupError> {
         let restic = self.restic(repository, Purpose::Write).await?;
         let Some(workload) = &repository.workload else { return Ok(restic) };
@@ -122,7 +125,7 @@ impl SystemData {
             checked => return checked,
         }
         let created = self.create_repository(&restic, repository).await;
-        // Another host may have made it first, so the failure to make it counts only if it is still missing.
+        // Another host may have created the repository first, so report a failure only if it is still missing.
         match restic.check().await {
             Err(error) if error.cause == BackupCause::Absent => created.and(Err(error)),
             checked => checked,
@@ -136,7 +139,7 @@ impl SystemData {
         }
         let path = location::path(repository);
         let looked_at = path.clone();
-        // An operator may have made the directory, to mount something there or to give it an owner.
+        // The operator may have created the directory, to mount something there or to set its owner.
         if on_share(move || Ok(Path::new(&looked_at).exists())).await? {
             return restic.init().await;
         }

@@ -1,4 +1,4 @@
-//! Opens a directory that an operator has named, so that a restore writes there and not over the data.
+//! Opens a directory that the operator specified, so that a restore writes there instead of overwriting the data.
 
 use std::{
     fs::{self, DirBuilder},
@@ -14,7 +14,8 @@ use rustix::fs::{Access, AtFlags, CWD, accessat};
 
 use super::{Found, SystemData, fitness, layout, make_directory, on_disk, overflow::OverflowFiles, staging::Disks};
 
-/// The most empty directories that may be there already. An earlier try leaves those above the roots.
+/// The maximum number of empty directories that the target may already contain. An earlier attempt leaves the roots'
+/// parent directories behind.
 const EMPTY_DIRECTORIES_MAX: usize = 1_000;
 
 fn refusal(directory: &str, why: &str) -> Error {
@@ -36,7 +37,7 @@ fn cannot_write(directory: &str, error: &io::Error, user: Option<u32>) -> Error 
     refusal(directory, &format!("cannot be written: {error}. {advice}"))
 }
 
-/// The directories below one, each after its parent. Nothing if there is anything else.
+/// Lists `top` and all directories under it, parents first. Returns `None` if it finds anything else, or too many.
 fn empty_directories(top: &Path) -> io::Result<Option<Vec<PathBuf>>> {
     let mut all = vec![top.to_owned()];
     let mut next = 0;
@@ -47,7 +48,7 @@ fn empty_directories(top: &Path) -> io::Result<Option<Vec<PathBuf>>> {
             if !entry.file_type()?.is_dir() || all.len() > EMPTY_DIRECTORIES_MAX {
                 return Ok(None);
             }
-            // A new disk has this directory, which only root may read.
+            // A new file system has this directory, which only root may read.
             if directory != top || entry.file_name() != "lost+found" {
                 all.push(entry.path());
             }
@@ -56,9 +57,10 @@ fn empty_directories(top: &Path) -> io::Result<Option<Vec<PathBuf>>> {
     Ok(Some(all))
 }
 
-/// Makes the directories above the roots, and leaves the roots missing. Returns false if `top` has files.
+/// Creates the roots' parent directories, and ensures that the roots themselves do not exist. Returns `false` if `top`
+/// contains files.
 ///
-/// Those from `top` down are private, because the modes of the files may count on closed directories above them.
+/// The directories from `top` down are private, because the files' modes may rely on restrictive parent directories.
 fn prepare(top: &Path, roots: &[PathBuf]) -> io::Result<bool> {
     let make_private = |path: &Path| DirBuilder::new().recursive(true).mode(0o700).create(path);
     if let Some(parent) = top.parent() {
@@ -81,7 +83,8 @@ fn prepare(top: &Path, roots: &[PathBuf]) -> io::Result<bool> {
     Ok(true)
 }
 
-/// The directory without symbolic links, if a restore may write there. `data` are the workload's own roots.
+/// Checks that a restore may write to `directory`, and returns it with symbolic links resolved. `data` holds the
+/// workload's own roots.
 fn judge(directory: &str, node: &Path, data: &[Found]) -> Result<PathBuf, Error> {
     let refuse = |why: &str| Err(refusal(directory, &format!("{why}. Name another directory, such as /srv/restored")));
     if !directory.starts_with('/') || directory.split('/').any(|part| part == "..") {
@@ -116,7 +119,7 @@ impl SystemData {
         let places = layout::places(&roots)?;
         let mut data = Vec::new();
         for root in &roots {
-            // The files may be wanted just because the engine or the data's disk is broken.
+            // Ignore errors, because a broken engine or data disk may be the reason for this restore.
             if let Ok(found) = self.find(&workload, root).await {
                 data.push(found);
             }

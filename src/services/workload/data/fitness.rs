@@ -1,4 +1,5 @@
-//! The places whose files cannot be copied soundly. Each refusal continues a sentence that begins with the data's name.
+//! Detects locations whose files cannot be copied safely. Each rejection message continues a sentence that starts with
+//! the data's name.
 
 use std::{
     fs, io,
@@ -9,9 +10,11 @@ use postroad_cluster::{id::Name, workload::container::mount::MountKind};
 
 use crate::workload::docker::mounts::{storage, unmounted};
 
-/// The file systems whose files only this kernel changes, which keep owners and stamps through a reboot, and on which a
-/// store through `mmap` stamps a file that was synced. ZFS has its own cache: its `syncfs` may pass over mapped pages, and
-/// some of its releases report holes where there is data.
+/// The supported file systems. On these, only the local kernel changes files, owners and stamps survive a reboot, and a
+/// store through `mmap` updates the stamp of a synced file.
+///
+/// ZFS is excluded because it has its own cache: its `syncfs` may skip mapped pages, and some versions report holes
+/// where there is data.
 const LOCAL: [&str; 5] = ["btrfs", "ext2", "ext3", "ext4", "xfs"];
 
 /// Paths that belong to the host's system, as does every directory above them. Those of `SYSTEM_TREES` also include
@@ -25,11 +28,11 @@ const SYSTEM_TREES: &str = "/bin /boot /dev /etc/postroad /etc/ssh /etc/ssl/cert
 
 const PROVIDE: &str = "or provide it on each host, and declare it with --mount NAME=host or leave it out of --data-in";
 
-/// The path without symbolic links, of which the end may be missing.
+/// Resolves the symbolic links in a path whose last components may not exist.
 pub(super) fn resolve(path: &Path) -> io::Result<PathBuf> {
     let failed = |error: io::Error| io::Error::new(error.kind(), format!("{}: {error}", path.display()));
     match (path.canonicalize(), path.parent().zip(path.file_name())) {
-        // A link that leads nowhere is not replaced: its target may be on a disk that is missing.
+        // A dangling link is an error, because its target may be on a disk that is not mounted.
         (Err(error), Some((parent, name))) if error.kind() == io::ErrorKind::NotFound && !path.is_symlink() => {
             Ok(resolve(parent)?.join(name))
         }
@@ -42,7 +45,7 @@ pub(super) fn is_system(path: &Path) -> bool {
         || SYSTEM_TREES.split(' ').any(|top| path.starts_with(top) || Path::new(top).starts_with(path))
 }
 
-/// `node` is the node's data directory.
+/// Returns the reason that data cannot be kept at `path`, if any. `node` is the node's data directory.
 pub(super) fn of_place(path: &Path, node: &Path, workload: &Name) -> Option<String> {
     let is_bound = path.starts_with(node.join(storage::DIRECTORY).join(workload.as_str()));
     if is_system(path) {
@@ -59,7 +62,7 @@ pub(super) fn elsewhere(what: &str) -> String {
 }
 
 pub(super) fn of_file_system(path: &Path) -> io::Result<Option<String>> {
-    // What is missing would be made on the disk below the mount point.
+    // If the disk is not mounted, a missing path would be created on the disk underneath the mount point.
     let kind = if path.exists() { MountKind::Data } else { MountKind::Host };
     if let Some(point) = unmounted::point_of(path, kind) {
         return Ok(Some(format!(
@@ -72,7 +75,7 @@ pub(super) fn of_file_system(path: &Path) -> io::Result<Option<String>> {
     Ok((!LOCAL.contains(&kind)).then(|| elsewhere(kind)))
 }
 
-/// Whether the node's systemd unit has put a directory of its own, or a closed one, in the place of the host's.
+/// Whether the node's systemd unit hides the host's directory behind a private or inaccessible one.
 pub(super) fn is_hidden_by_unit(path: &Path) -> bool {
     fs::read("/proc/self/mountinfo").is_ok_and(|mounts| is_hidden(&String::from_utf8_lossy(&mounts), path))
 }
@@ -95,7 +98,8 @@ fn point_of(line: &str) -> Option<String> {
     Some(line.split(' ').nth(4)?.replace(r"\040", " ").replace(r"\011", "\t").replace(r"\134", r"\"))
 }
 
-/// The line of the mount that has a path. Of several at one point, the last is on top.
+/// Returns the mountinfo line of the mount that contains `path`. If several share a mount point, the last one is on
+/// top.
 fn mount<'a>(mounts: &'a str, path: &Path) -> Option<&'a str> {
     let entry = |line: &'a str| {
         let point = point_of(line)?;

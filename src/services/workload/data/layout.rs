@@ -1,4 +1,4 @@
-//! Where the roots are below one directory: in a stage, and in a directory that an operator restores to.
+//! Lays out a workload's roots under a single directory, for a staging copy or for a restore into a directory.
 
 use std::path::{Component, Path, PathBuf};
 
@@ -7,7 +7,8 @@ use postroad_copier::Error;
 
 const VOLUMES: &str = "volumes";
 
-/// A path without its leading slash. Nothing if it could lead anywhere but below the directory that it is joined to.
+/// Strips a path's leading slash. Returns `None` unless joining the result to a directory leads strictly inside that
+/// directory.
 pub(super) fn below(path: &str) -> Option<PathBuf> {
     let parts = Path::new(path.trim_start_matches('/')).components();
     let is_plain = parts.clone().all(|part| matches!(part, Component::Normal(_)));
@@ -15,8 +16,10 @@ pub(super) fn below(path: &str) -> Option<PathBuf> {
     (is_plain && !below.as_os_str().is_empty()).then_some(below)
 }
 
-/// The relative path of each root. A volume is `volumes/NAME`, and a path stays as it is. No root of a workload lies
-/// inside another, so only the directory of the volumes could be in a path's way, and it then gets another name.
+/// Returns the relative path of each root. A volume becomes `volumes/NAME`, and a path stays the same.
+///
+/// A workload's roots are never nested, so only the `volumes` directory can collide with a path. In that case it gets
+/// another name.
 pub(super) fn places(roots: &[DataRoot]) -> Result<Vec<PathBuf>, Error> {
     let is_taken = |name: &str| {
         let top = Path::new("/").join(name);

@@ -1,4 +1,4 @@
-//! Says what a copy of some roots would take, and which of them would be refused.
+//! Estimates the cost of copying some roots, and reports which of them would be rejected.
 
 use postroad_actors::ports::{
     data::DataHost as _,
@@ -12,7 +12,8 @@ use super::{Found, NOWHERE, SystemData, in_time, on_disk, rights};
 use crate::workload::docker::mounts::users::Access;
 
 impl SystemData {
-    /// A measurement names no user, so it may read what any workload on this host could.
+    /// The users to measure as. A measurement does not specify a user, so it may read whatever any workload on this
+    /// host could read.
     async fn users_for_measuring(&self) -> Result<Vec<Option<FileUser>>, Error> {
         match self.allowed_users.clone() {
             Some(allowed) if self.engine.is_none() => on_disk(move || Ok(rights::for_each_user(&allowed))).await,

@@ -1,7 +1,7 @@
-//! Lets the packs of the copier's vault be on another disk than the rest of its directory.
+//! Allows the packs of the copier's vault to be stored on a different disk from the rest of its directory.
 //!
-//! A restore saves the files that it replaces in such packs. If that disk is missing or broken, its packs count as
-//! missing, so that the copier's other files stay usable.
+//! A restore saves the files that it replaces in such packs. If that disk is missing or broken, its packs are treated
+//! as missing, so that the copier's other files remain usable.
 
 use std::{
     fs, io,
@@ -17,7 +17,7 @@ use postroad_host::system::files::SystemFiles;
 
 use super::staging::{self, Disks};
 
-/// The name of the symbolic link in the copier's directory, and the end of its target's name.
+/// The name of the symbolic link in the copier's directory, and the suffix of its target's name.
 const PACKS: &str = "packs";
 
 /// The directory on the other disk, which is the only root of its [`SystemFiles`].
@@ -61,7 +61,7 @@ impl OverflowFiles {
         SystemFiles::new(None, vec![(PACKS.to_owned(), fs::read_link(&self.link)?)])
     }
 
-    /// The other disk, if `place` is a pack that exists only there.
+    /// Returns the other disk if `place` is a pack that exists only there.
     fn holder_of(&self, place: Place<'_>) -> Option<SystemFiles> {
         if !is_pack(place) {
             return None;
@@ -117,7 +117,7 @@ impl Files for OverflowFiles {
         }
         let other = self.other_disk()?;
         let file = other.open_to_write(below_top(place))?;
-        // The copier syncs only the names in its own directory.
+        // The copier syncs only its own directory, so sync this one here.
         other.sync_directory(TOP)?;
         Ok(file)
     }

@@ -1,4 +1,4 @@
-//! Whose rights the copier has on a host that sets `workload.users`. Without a user, it has those of the node.
+//! Selects the user that the copier acts as on a host that sets `workload.users`. `None` means the node's own user.
 
 use nix::unistd::{Gid, Uid};
 use postroad_cluster::workload::settings::ProcessSettings;
@@ -13,14 +13,14 @@ fn find_user(settings: &ProcessSettings, allowed: &[String]) -> Result<Option<Fi
     Ok(account.identity.map(|Identity { user, group, groups }| FileUser { user, group, groups }))
 }
 
-/// The rights for the data of a process. It fails if the host does not allow the process's user.
+/// The user for accessing a process's data. Fails if the host does not allow the process's user.
 pub(super) fn for_process(settings: &ProcessSettings, allowed: &[String]) -> Result<Option<FileUser>, Error> {
     let user = find_user(settings, allowed)?;
     let allows_nodes_user = find_user(&ProcessSettings::default(), allowed).is_ok();
     Ok(if allows_nodes_user { None } else { user })
 }
 
-/// The rights of each allowed user that this host has.
+/// Returns each allowed user that exists on this host.
 pub(super) fn for_each_user(allowed: &[String]) -> Vec<Option<FileUser>> {
     let mut all = Vec::new();
     for entry in allowed {

@@ -1,5 +1,5 @@
-//! The directories in which backups and restores keep files for a while. Only the node can enter them, because those
-//! files have any owner and mode.
+//! The scratch directories in which backups and restores keep temporary files. Only the node can enter them, because
+//! those files can have any owner and mode.
 
 use std::{
     collections::BTreeMap,
@@ -16,18 +16,18 @@ use postroad_runtime::locks::lock;
 use super::staging;
 use crate::workload::restic::Turn;
 
-/// Where each workload has its scratch directory, or a symbolic link to it, in the data directory.
+/// The subdirectory of the data directory that holds each workload's scratch directory, or a symbolic link to it.
 pub(super) const DIRECTORY: &str = "scratch";
 
 #[derive(Clone, Debug)]
 pub(super) struct Scratches {
     directory: PathBuf,
-    /// Those that this process has used.
+    /// A lock for each scratch directory that this process has used.
     turns: Arc<Mutex<BTreeMap<Name, Arc<tokio::sync::Mutex<()>>>>>,
 }
 
-/// The scratch directory of one workload. Nobody else uses it while this or a clone of its turn exists. So the files of
-/// a cancelled call are not deleted under a restic that is still ending.
+/// Exclusive access to one workload's scratch directory. It lasts as long as this value or a clone of its `turn`
+/// exists, so the files of a cancelled call are not deleted while restic is still exiting.
 #[derive(Clone, Debug)]
 pub(super) struct Scratch {
     pub(super) path: PathBuf,
@@ -45,7 +45,7 @@ impl Scratches {
         Scratch { path: self.directory.join(workload.as_str()), turn: Arc::new(mutex.lock_owned().await) }
     }
 
-    /// Takes the directories that an earlier process has left, and that this one has not used.
+    /// Locks and returns the directories that an earlier process left behind and that this process has not used.
     pub(super) fn take_abandoned(&self) -> Vec<Scratch> {
         let mut abandoned = Vec::new();
         for entry in fs::read_dir(&self.directory).into_iter().flatten().flatten() {
@@ -65,30 +65,30 @@ impl Scratches {
 }
 
 impl Scratch {
-    /// The top of what restic reads or writes.
+    /// The top-level directory that restic reads from or writes to.
     pub(super) fn files(&self) -> PathBuf {
         self.path.join("files")
     }
 
-    /// Deletes the directory, and follows no link inside it.
+    /// Deletes the directory without following any symbolic link inside it.
     pub(super) fn clear(&self) -> io::Result<()> {
         let Ok(directory) = fs::read_link(&self.path) else { return remove_tree(&self.path) };
         remove_tree(&directory)?;
         staging::unlink(&directory, &self.path)
     }
 
-    /// Leaves nothing in the directory but an empty [`Self::files`].
+    /// Recreates the directory so that it contains only an empty [`Self::files`].
     pub(super) fn renew(&self) -> io::Result<()> {
         self.renew_in(None)
     }
 
-    /// The same, optionally in a directory on another disk.
+    /// Like [`Self::renew`], but optionally uses `directory` on another disk.
     pub(super) fn renew_in(&self, directory: Option<&Path>) -> io::Result<()> {
         self.clear()?;
         let mut builder = DirBuilder::new();
         builder.recursive(true).mode(0o700);
         if let Some((directory, parent)) = directory.zip(self.path.parent()) {
-            // Files stay behind if their disk was not mounted when they were to be deleted.
+            // Old files may remain if their disk was not mounted when they should have been deleted.
             remove_tree(directory)?;
             builder.create(parent)?;
             staging::create_linked(directory, &self.path)?;
@@ -96,7 +96,7 @@ impl Scratch {
         builder.create(self.files())
     }
 
-    /// How many bytes may still be written there.
+    /// The number of bytes that may still be written to the directory's disk.
     pub(super) fn room(&self) -> io::Result<u64> {
         staging::free_bytes(&self.path)
     }
@@ -113,7 +113,8 @@ fn remove_tree(top: &Path) -> io::Result<()> {
     }
 }
 
-/// Gives the owner all rights to each directory of a tree. A node that is not root cannot empty a read-only one.
+/// Gives the owner full permissions on every directory in a tree. A node that is not root cannot empty a read-only
+/// directory.
 fn make_writable(top: &Path) -> io::Result<()> {
     let mut left = vec![top.to_owned()];
     while let Some(directory) = left.pop() {
@@ -150,7 +151,7 @@ mod tests {
         let closed = scratch.files().join("closed");
         fs::create_dir_all(closed.join("inner")).unwrap();
         symlink(&outside, closed.join("link")).unwrap();
-        // Root needs no rights to delete, so the step that gives them is tried by itself too.
+        // Root can delete without permissions, so also test the step that grants them separately.
         fs::set_permissions(&closed, Permissions::from_mode(0o000)).unwrap();
         make_writable(&scratch.path).unwrap();
         assert_eq!([mode(&closed), mode(&outside)], [0o700, 0o755]);

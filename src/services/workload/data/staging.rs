@@ -1,8 +1,8 @@
-//! Chooses the disk on which a backup or a restore keeps its files.
+//! Chooses the disk on which a backup or a restore keeps its temporary files.
 //!
-//! The node's data directory comes first. If it is too small, the files go into a private directory on a disk of the
-//! data, and a symbolic link in the data directory leads there. That directory is never inside the data, where the
-//! workload would see it.
+//! The node's data directory is preferred. If it is too small, the files go into a private directory on one of the
+//! data's disks, and a symbolic link in the data directory points there. That directory is never inside the data, where
+//! the workload would see it.
 
 use std::{
     fs, io,
@@ -21,10 +21,11 @@ use rustix::fs::{Access, AtFlags, CWD, accessat, statvfs};
 
 use super::{NOWHERE, SystemData, engine_failed, fitness, in_time, make_directory, on_disk, scratch};
 
-/// The start of the directory's name. The path of the node's data directory follows, because nodes may share a disk.
+/// The prefix of the directory's name. The path of the node's data directory is appended, because nodes may share a
+/// disk.
 const PREFIX: &str = ".postroad-staging";
 
-/// The part of the disk that stays free for the node's store and the workloads, as it does for the copier.
+/// The part of the disk that is kept free for the node's store and the workloads. The copier uses the same reserve.
 const RESERVE_DIVISOR: u64 = 20;
 const RESERVE_BYTES_MAX: u64 = 2 << 30;
 
@@ -54,7 +55,7 @@ pub(super) const fn is_ample(free: u64, bytes: u64) -> bool {
     bytes <= free / 2
 }
 
-/// Whether `bytes` go to the other disk, and not into the node's data directory.
+/// Whether to put `bytes` on the other disk instead of in the node's data directory.
 pub(super) const fn prefers_other(space: RestoreSpace, bytes: u64) -> bool {
     if is_ample(space.node, bytes) {
         return false;
@@ -70,14 +71,14 @@ fn is_protected(directory: &Path) -> bool {
 }
 
 fn is_same_disk(one: &Path, other: &Path) -> io::Result<bool> {
-    // The subvolumes of btrfs have their own device numbers, but share their space.
+    // btrfs subvolumes have their own device numbers, but share their space.
     let blocks = |path: &Path| statvfs(path).map(|disk| (disk.f_blocks, disk.f_bavail));
     Ok(fs::metadata(one)?.dev() == fs::metadata(other)?.dev() || blocks(one)? == blocks(other)?)
 }
 
 /// Creates a directory that [`Disks::choose`] has returned, and points `link` at it.
 pub(super) fn create_linked(directory: &Path, link: &Path) -> io::Result<()> {
-    // The link comes first, so that a crash leaves no directory that the node does not know.
+    // Create the link first, so that a crash cannot leave a directory that the node does not know about.
     if fs::read_link(link).ok().as_deref() != Some(directory) {
         if link.is_symlink() {
             fs::remove_file(link)?;
@@ -87,7 +88,7 @@ pub(super) fn create_linked(directory: &Path, link: &Path) -> io::Result<()> {
     make_directory(directory, 0o700)
 }
 
-/// Removes the link to a directory that was deleted, and the parent of that directory if no other workload uses it.
+/// Removes the link to a deleted directory. Also removes that directory's parent if no other workload uses it.
 pub(super) fn unlink(directory: &Path, link: &Path) -> io::Result<()> {
     if let Some(parent) = directory.parent() {
         let _ = fs::remove_dir(parent);
@@ -108,7 +109,7 @@ impl Disks {
         is_usable.then(|| base.to_owned())
     }
 
-    /// The base with the most free space, and that space.
+    /// Returns the base directory with the most free space, and the amount of that space.
     fn roomiest_base(&self) -> Option<(PathBuf, u64)> {
         let bases = self.paths.iter().filter_map(|path| self.base_for(path));
         bases.filter_map(|base| free_bytes(&base).ok().map(|free| (base, free))).max_by_key(|(_, free)| *free)
@@ -118,7 +119,8 @@ impl Disks {
         Ok(RestoreSpace { node: free_bytes(&self.node)?, other: self.roomiest_base().map_or(0, |(_, free)| free) })
     }
 
-    /// The directory for `bytes` of files, or `None` for the node's data directory. `kind` is the end of its name.
+    /// Returns the directory for `bytes` of files, or `None` to use the node's data directory. `kind` is the suffix of
+    /// its name.
     pub(super) fn choose(&self, kind: &str, bytes: u64) -> io::Result<Option<PathBuf>> {
         let node = free_bytes(&self.node)?;
         if is_ample(node, bytes) {
@@ -130,7 +132,7 @@ impl Disks {
         Ok(prefers_other(RestoreSpace { node, other }, bytes).then_some(directory))
     }
 
-    /// The same for a copy of the data, which is measured only if there is a choice.
+    /// Like [`Self::choose`], for a copy of the data. The data is measured only if another disk is available.
     pub(super) fn choose_for_data(&self, kind: &str) -> io::Result<Option<PathBuf>> {
         if self.roomiest_base().is_none() { Ok(None) } else { self.choose(kind, self.data_bytes()) }
     }
@@ -151,7 +153,8 @@ impl Disks {
 }
 
 impl SystemData {
-    /// The disks of the roots that can be found. A restore may be needed because the engine or a disk is broken.
+    /// Returns the disks of the roots that can be located. Errors are ignored, because a broken engine or disk may be
+    /// the reason for a restore.
     pub(super) async fn disks(&self, workload: &Name, roots: &[DataRoot]) -> Disks {
         let mut paths = Vec::new();
         for root in roots {
@@ -160,7 +163,8 @@ impl SystemData {
         Disks { node: self.node.clone(), workload: workload.clone(), paths }
     }
 
-    /// A replacement host creates its volumes only when the restore starts to write.
+    /// Returns a root's path, or the path that a missing volume will have. A replacement host creates its volumes only
+    /// when the restore starts writing.
     async fn current_or_future_path(&self, workload: &Name, root: &DataRoot) -> Result<PathBuf, Error> {
         let found = self.find(workload, root).await?;
         match root {
@@ -178,7 +182,7 @@ impl SystemData {
             return None;
         }
         let scratch = self.node.join(scratch::DIRECTORY).join(wanted.workload.as_str());
-        // The space of a scratch directory is about to be freed.
+        // Do not measure while a scratch directory exists, because its space is about to be freed.
         let measuring = on_disk(move || if scratch.exists() { Ok(None) } else { disks.space().map(Some) });
         in_time(measuring).await.ok()?
     }

@@ -1,7 +1,7 @@
-//! Why a run of restic has failed, and what to do about it.
+//! Determines why a restic run failed, and what the operator should do about it.
 //!
-//! Releases before 0.17 exit with 1 for every failure, and none has a status for what the storage answers. So the cause
-//! is read from the words.
+//! Versions before 0.17 exit with 1 for every failure, and no version has exit codes for storage errors. The cause is
+//! therefore derived from the error messages.
 
 use std::{cmp::Reverse, path::Path, time::Duration};
 
@@ -16,29 +16,29 @@ use postroad_core::collect::StableSort as _;
 use postroad_host::output::format::duration;
 use serde_json::Value;
 
-/// What stands before each error after which restic tries again.
+/// The text that precedes each error that restic retries.
 const RETRY: &str = " returned error, retrying after ";
 
-/// A shorter value keeps nothing secret, and hiding it would garble other words.
+/// Shorter values are not redacted, because they cannot be secret and redacting them would garble other words.
 const SECRET_BYTES_MIN: usize = 3;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Outcome {
     Exited(i32),
-    /// By a signal that did not come from this node.
+    /// restic was killed by a signal that did not come from this node.
     Killed,
-    /// It was ended while it repeated a request.
+    /// restic was aborted while it was retrying a request.
     GivenUp,
-    /// A brief call was ended after this time.
+    /// A brief call timed out after this time.
     Unanswered(Duration),
-    /// A long call was ended after this time.
+    /// A long call timed out after this time.
     Unfinished(Duration),
     /// A long call was aborted because it moved no data for this time.
     Stalled(Duration),
 }
 
 impl Outcome {
-    /// A backup has stored a snapshot that lacks some files.
+    /// A backup stored a snapshot that is missing some files.
     pub(super) const INCOMPLETE: Self = Self::Exited(3);
 }
 
@@ -50,7 +50,8 @@ pub(super) struct Ended {
 }
 
 impl Ended {
-    /// Some releases exit with 0 although the storage has refused to remove a snapshot.
+    /// Whether the call succeeded. The exit status is not enough, because some versions exit with 0 even though the
+    /// storage refused to remove a snapshot.
     pub(super) fn has_succeeded(&self) -> bool {
         self.outcome == Outcome::Exited(0) && !self.has_left_snapshot()
     }
@@ -69,9 +70,9 @@ impl Ended {
     }
 }
 
-/// A failure that is known by its words.
+/// A failure that is recognized by its message.
 struct Known {
-    /// In lower case.
+    /// The phrases to match, in lower case.
     phrases: &'static [&'static str],
     cause: BackupCause,
     what: &'static str,
@@ -80,7 +81,7 @@ struct Known {
 
 const CHECK_NETWORK: &str = "Check the location's address, and this host's network, proxy and certificates";
 
-/// The first that fits a line counts.
+/// The known failures. The first entry that matches a line is used.
 const KNOWN: &[Known] = &[
     Known {
         phrases: &["wrong password or no key found"],
@@ -101,7 +102,7 @@ const KNOWN: &[Known] = &[
         advice: "Install the same release of restic on all hosts",
     },
     Known {
-        // Hosts accept only the backends of restic's own build. Debian 13 builds it without Azure.
+        // Hosts only accept backends that the official restic build supports. Debian 13 builds it without Azure.
         phrases: &["invalid backend"],
         cause: BackupCause::NoRestic,
         what: "this host's restic was built without support for this kind of storage",
@@ -120,7 +121,7 @@ const KNOWN: &[Known] = &[
         advice: "List the moments again, and choose another",
     },
     Known {
-        // Those of disks and shares, of MinIO, Ceph and Backblaze, and of a REST server.
+        // The messages from disks and shares, MinIO, Ceph, Backblaze and the REST server.
         phrases: &[
             "no space left",
             "quota exceeded",
@@ -180,7 +181,7 @@ const KNOWN: &[Known] = &[
     },
 ];
 
-/// These words count only in a line about the opening of the repository. Elsewhere they speak of one of its files.
+/// These phrases only count in a line about opening the repository. Elsewhere they refer to one of its files.
 const ABSENT: &Known = &Known {
     phrases: &["does not exist", "no such file or directory", "not found", ": 404:"],
     cause: BackupCause::Absent,
@@ -188,13 +189,14 @@ const ABSENT: &Known = &Known {
     advice: "Bring it back, or begin a new one with postroad backups disable and then backups set",
 };
 
-/// An error of a length that the cluster stores whole. `advice` is one sentence.
+/// Builds an error that is short enough for the cluster to store without truncation. `advice` is one sentence.
 pub(in crate::workload) fn failure(cause: BackupCause, what: &str, advice: &str) -> BackupError {
     let reason = format!("{}. {advice}", what.trim_end_matches('.'));
     BackupError::new(cause, shortened(&reason, DATA_REASON_BYTES_MAX - 1))
 }
 
-/// Whether restic will repeat a request. The removal of a lock does not count, because it follows finished work.
+/// Whether a line reports that restic will retry a request. Removing a lock does not count, because the work is
+/// finished by then.
 pub(super) fn is_retry(line: &str) -> bool {
     line.contains(RETRY) && !line.starts_with("Remove(<lock/")
 }
@@ -213,9 +215,9 @@ pub(super) fn is_about_opening(line: &str) -> bool {
     line.contains("<config/") || line.contains("unable to open config file")
 }
 
-/// Whether restic will repeat a request that can only fail again.
+/// Whether a line reports a retry that is certain to fail again.
 pub(super) fn is_retry_in_vain(line: &str) -> bool {
-    // Before 0.17, restic tries for most of a minute to read each pack file that is gone.
+    // Before 0.17, restic spends most of a minute retrying each missing pack file.
     is_retry(line)
         && (is_pack_missing(line) || recognize(line).is_some_and(|known| known.cause != BackupCause::Unreachable))
 }
@@ -233,20 +235,21 @@ fn recognize(line: &str) -> Option<&'static Known> {
     (is_about_opening(line) && fits(ABSENT)).then_some(ABSENT)
 }
 
-/// The words of a line, which new releases wrap in JSON. Old ones name a file that they cannot read, but no reason.
+/// Extracts the message from a line, which newer versions wrap in JSON. For an unreadable file, older versions give
+/// only its name and no reason.
 pub(super) fn words(line: &str) -> String {
     let json: Value = serde_json::from_str(line).unwrap_or_default();
     let text = json["message"].as_str().or(json["error"]["message"].as_str()).or(json["item"].as_str());
     text.unwrap_or(line).trim().replace('\n', "; ")
 }
 
-/// A line as people are shown it, without restic's preamble and without secrets.
+/// Formats a line for display, without restic's prefixes and with secrets redacted.
 fn shown(line: &str, secrets: &[String]) -> String {
     let after_retry = line.split_once(RETRY).and_then(|(_, rest)| rest.split_once(": "));
     let line = after_retry.map_or(line, |(_, error)| error).replace("Fatal: ", "");
     let mut kept = Vec::new();
     for word in line.split(' ') {
-        // The query of an address may be signed.
+        // Drop a URL's query string, which may contain a signature.
         let address = word.split_once('?').filter(|(address, _)| address.contains("://"));
         kept.push(address.map_or(word, |(address, _)| address.trim_start_matches('"')));
     }
@@ -257,7 +260,7 @@ fn shown(line: &str, secrets: &[String]) -> String {
     text
 }
 
-/// The secrets to hide, the longest first, because one may be a part of another.
+/// The secrets to redact, longest first, because one may contain another.
 fn to_hide(mut secrets: Vec<String>) -> Vec<String> {
     secrets.retain(|secret| secret.len() >= SECRET_BYTES_MIN);
     secrets.stable_sort_by_key(|secret| Reverse(secret.len()));
@@ -268,7 +271,8 @@ pub(super) fn redacted(line: &str, secrets: Vec<String>) -> String {
     shown(line, &to_hide(secrets))
 }
 
-/// `node` is the node's data directory, where restic has its cache and writes a download.
+/// Converts a failed run into an error. `node` is the node's data directory, where restic keeps its cache and writes
+/// downloads.
 pub(super) fn explain(ended: &Ended, node: &Path, secrets: Vec<String>) -> BackupError {
     let secrets = to_hide(secrets);
     let lines: Vec<String> = ended.errors.iter().map(|line| words(line)).filter(|line| !line.is_empty()).collect();
@@ -299,7 +303,7 @@ pub(super) fn explain(ended: &Ended, node: &Path, secrets: Vec<String>) -> Backu
         }
     }
 
-    // The last line may only count the errors before it, or ask whether the repository is there.
+    // The last line may be only an error count, or a question about whether the repository exists.
     let is_error = |line: &&String| line.contains(": ") && !line.contains("There were ");
     let last = lines.iter().rfind(is_error).or(lines.last());
     match ended.outcome {
@@ -335,7 +339,8 @@ mod tests {
         explain(&ended, Path::new("/var/lib/postroad"), secrets)
     }
 
-    /// What restic 0.14.0 and 0.18.1 have written for a directory, a REST server and a server of S3, with other paths.
+    /// The messages are from restic 0.14.0 and 0.18.1 with a directory, a REST server and an S3 server. Only the paths
+    /// were changed.
     #[test]
     fn each_failure_has_its_cause_and_quotes_restic() {
         use BackupCause::{Absent, Denied, Full, Locked, NoRestic, Other, Unreachable, WrongPassword};

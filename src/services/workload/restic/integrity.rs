@@ -21,10 +21,10 @@ const REPAIRS_INDEX: Release = Release(0, 16, 0);
 /// The first version in which `repair packs` needs no feature flag.
 const REPAIRS_PACKS: Release = Release(0, 17, 0);
 
-/// The most of restic's first error that is quoted. The alert's own words have to fit next to it.
+/// The maximum length of the quote from restic's first error. The rest of the alert has to fit next to it.
 const QUOTE_BYTES_MAX: usize = 240;
 
-/// restic's errors for data that is missing or wrong, in lower case like the next two.
+/// restic's messages for missing or corrupt data. This list and the next two are in lower case.
 const DAMAGE: &[&str] = &[
     "repository contains errors",
     "loadindex returned errors",
@@ -35,10 +35,10 @@ const DAMAGE: &[&str] = &[
     "> not found",
 ];
 
-/// Its errors for a pack file that has the wrong content. The first id in such a line is that of the file.
+/// The messages for a corrupt pack file. The first id in such a line is the pack file's id.
 const CORRUPT_PACK: &[&str] = &["pack id does not match", "unexpected pack id", " errors: ["];
 
-/// Its errors for wrong content that name no pack file.
+/// The messages for corrupt data that do not identify a pack file.
 const CORRUPT_DATA: &[&str] =
     &["ciphertext verification failed", "invalid data returned", "invalid hash", "wrong data"];
 
@@ -150,7 +150,7 @@ impl Restic {
         self.ask(call).await.map(drop)
     }
 
-    /// Whether the index has every tree and blob of a snapshot. Counting them fails if one is missing.
+    /// Whether the index has every tree and blob of a snapshot. `restic stats` fails if one is missing.
     pub(in crate::workload) async fn is_complete(&self, snapshot: &str) -> Result<bool, BackupError> {
         let words = ["stats", "--json", "--no-lock", "--mode=raw-data", checked_id(snapshot)?];
         let (ended, _) = self.run_for_answer(&Call::new(Pace::Background, &words)).await?;

@@ -1,4 +1,4 @@
-//! Reads what restic prints. Whoever has a repository's password can write anything into it, so none of it is trusted.
+//! Parses restic's output. None of it is trusted, because anyone with a repository's password can write anything to it.
 
 use std::{
     collections::BTreeSet,
@@ -14,14 +14,15 @@ use time::{OffsetDateTime, format_description::well_known::Rfc3339};
 
 use super::{Tags, causes::failure};
 
-/// The most entries of a snapshot that is restored. Each takes eight bytes here, and the copier allows far fewer.
+/// The maximum number of entries in a snapshot to restore. Each uses eight bytes here, and the copier's limit is far
+/// lower.
 const ENTRIES_MAX: usize = 20_000_000;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Release(pub(super) u32, pub(super) u32, pub(super) u32);
 
 impl Release {
-    /// Reads the line of `restic version`.
+    /// Parses the output of `restic version`.
     pub(super) fn parse(line: &[u8]) -> Option<Self> {
         let text = str::from_utf8(line).ok()?.strip_prefix("restic ")?;
         let mut numbers = text.split(|letter: char| !letter.is_ascii_digit()).map(|digits| digits.parse::<u32>().ok());
@@ -39,27 +40,27 @@ pub(super) fn unreadable() -> BackupError {
     failure(BackupCause::Other, "restic's answer cannot be read", "Install another release of restic on this host")
 }
 
-/// A time in UTC, as `--time` takes it. restic keeps the fraction of a second.
+/// Formats a time in UTC for `--time`. restic preserves fractional seconds.
 pub(super) fn time_argument(moment: WallTime) -> String {
     let time = OffsetDateTime::from_unix_timestamp_nanos(i128::from(moment.0) * 1_000_000).ok();
     let text = time.and_then(|time| time.format(&Rfc3339).ok()).unwrap_or_default();
     text.trim_end_matches('Z').replace('T', " ")
 }
 
-/// Whether a line is a document of JSON, other than the progress that the oldest release always prints.
+/// Whether a line is a JSON document, other than the progress messages that the oldest supported version always prints.
 pub(super) fn is_answer(line: &[u8]) -> bool {
     let is_json = line.starts_with(b"{") || line.starts_with(b"[{") || matches!(line.trim_ascii(), b"[]" | b"null");
     is_json && !line.starts_with(br#"{"message_type":"status""#)
 }
 
-/// The last line of a backup.
+/// The last line of output from `restic backup`.
 #[derive(Deserialize)]
 struct Summary {
-    /// Old releases print only its first eight digits.
+    /// Old versions print only the first eight digits.
     snapshot_id: String,
     total_bytes_processed: u64,
     data_added: u64,
-    /// The same after compression, since 0.17.
+    /// The added size after compression. Available from restic 0.17.
     data_added_packed: Option<u64>,
 }
 
@@ -79,7 +80,7 @@ struct ListedSnapshot {
     id: String,
     time: String,
     tags: Option<Vec<String>>,
-    /// Since 0.17.
+    /// Available from restic 0.17.
     summary: Option<ListedSummary>,
 }
 
@@ -106,7 +107,7 @@ impl ListedSnapshot {
     }
 }
 
-/// Reads the output of `restic snapshots --json`, and puts the oldest first.
+/// Parses the output of `restic snapshots --json`, and sorts the snapshots oldest first.
 #[must_use]
 pub fn parse_snapshots(answer: &[u8]) -> Option<Vec<Snapshot>> {
     let listed: Option<Vec<ListedSnapshot>> = serde_json::from_slice(answer).ok()?;
@@ -118,13 +119,13 @@ pub fn parse_snapshots(answer: &[u8]) -> Option<Vec<Snapshot>> {
 /// A snapshot that is safe to restore.
 #[derive(Debug, PartialEq, Eq)]
 pub(in crate::workload) struct Contents {
-    /// The whole id, so that no other snapshot can take its place.
+    /// The full id, so that no other snapshot can match it.
     pub(super) id: String,
-    /// The lengths of all files, with their holes, and once for each hard link.
+    /// The total length of all files, including holes, and counting each hard link separately.
     pub(in crate::workload) bytes: u64,
 }
 
-/// A line of `ls`. The first has the snapshot's id, and each other one a path.
+/// A line of `ls` output. The first line has the snapshot's id, and every other line has a path.
 #[derive(Deserialize)]
 struct Entry {
     id: Option<String>,
@@ -134,10 +135,10 @@ struct Entry {
     size: Option<u64>,
 }
 
-/// Collects the lines of `ls`.
+/// Collects and validates the output of `ls`.
 ///
-/// restic refuses a name that leads out of its directory. But a forged snapshot can have a symbolic link and something
-/// else under one name, and restic might follow that link with the node's rights.
+/// restic rejects names that escape their directory. However, a forged snapshot can contain a symbolic link and another
+/// entry with the same name, and restic might follow that link with the node's privileges.
 #[derive(Default)]
 pub(super) struct Listing {
     id: Option<String>,
@@ -177,7 +178,7 @@ impl Listing {
             let what = "that backup has a list of files that Postroad cannot have written, so it is not restored";
             return Err(failure(BackupCause::Other, what, advice));
         }
-        // Old releases only warn of a snapshot that they do not find.
+        // Old versions print only a warning if they cannot find the snapshot.
         let Some(id) = self.id else {
             return Err(failure(BackupCause::Absent, "the repository does not have that backup", advice));
         };
@@ -185,7 +186,7 @@ impl Listing {
     }
 }
 
-/// The outputs are those of restic 0.14.0 and 0.18.1, without some fields that are not read.
+/// The sample outputs are from restic 0.14.0 and 0.18.1, with some unused fields removed.
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -252,7 +253,7 @@ mod tests {
             }
             listing.finish().map(|contents| contents.bytes).map_err(|error| error.cause)
         };
-        // Two names that are not UTF-8 can look alike.
+        // Two different names that are not valid UTF-8 can be printed identically.
         assert_eq!(listed(&[snapshot, directory, file, file, link]), Ok(4));
         assert_eq!(listed(&[snapshot, &forged, directory, file]), Err(BackupCause::Other));
         assert_eq!(listed(&[snapshot, directory, &forged]), Err(BackupCause::Other));

@@ -1,4 +1,5 @@
-//! Runs restic once, with bounds on its time and its output. It ends with its caller, and with the worker.
+//! Runs restic once, with limits on its run time and output. The process is stopped if its caller is dropped or the
+//! worker exits.
 
 use std::{
     collections::VecDeque,
@@ -28,48 +29,52 @@ use super::{
     progress,
 };
 
-/// How long a call may take that moves a few small files. New releases of restic would retry for a quarter of an hour.
+/// The timeout for a call that transfers a few small files. Without it, newer versions of restic would retry for 15
+/// minutes.
 const BRIEF_TIME_MAX: Duration = Duration::from_mins(1);
 
-/// How long an upload, a prune or a download may take. That is enough for 1 TB at 100 Mbit/s, and the next backup is
-/// due by then. The next upload goes on from where one was ended.
+/// The timeout for an upload, a prune or a download. This is enough for 1 TB at 100 Mbit/s, and the next backup is due
+/// by then. The next upload resumes where an aborted one stopped.
 const LONG_TIME_MAX: Duration = Duration::from_hours(24);
 
-/// How long such a call may move no data. Copies wait during a standby's upload, and restic itself may wait forever.
+/// How long such a call may go without moving data. A standby's upload blocks new copies, and restic itself may wait
+/// forever.
 const STALL_TIME_MAX: Duration = Duration::from_mins(2);
 
-/// How long restic has to remove its lock after SIGINT. That takes one request.
+/// How long restic gets to remove its lock after SIGINT, which takes one request.
 const END_TIME_MAX: Duration = Duration::from_secs(10);
 
-/// How many requests may fail where somebody waits for the cause. restic makes them within about ten seconds.
+/// The number of failed requests after which restic is aborted if somebody is waiting for the error. restic reaches
+/// this number in about ten seconds.
 const RETRIES_MAX: u32 = 4;
 
-/// A longer line is read in parts. The list of snapshots is one line, in which each takes about 1 KiB.
+/// Longer lines are read in parts. The snapshot list is a single line, with about 1 KiB per snapshot.
 const OUTPUT_LINE_BYTES_MAX: u64 = 16 << 20;
 const ERROR_LINE_BYTES_MAX: u64 = 16 << 10;
 
-/// How many lines of errors are kept: the first few, in which a check reports the cause, and the last.
+/// The number of error lines to keep. These are the first few, where a check reports the cause, and the most recent
+/// ones.
 const ERROR_LINES_MAX: usize = 64;
 const FIRST_ERROR_LINES: usize = 16;
 
-/// How far a call in the background yields the processor. The kernel derives its priority for the disks from that.
+/// The nice value of background calls. The kernel also derives their I/O priority from it.
 const NICENESS: i32 = 10;
 
-/// The right to use a scratch directory, which ends with its last holder.
+/// The lock on a scratch directory, which is released when the last clone is dropped.
 pub(in crate::workload) type Turn = Arc<OwnedMutexGuard<()>>;
 
-/// What kind of work a call is.
+/// The kind of work that a call does, which determines its timeout and priority.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::workload) enum Pace {
-    /// It takes about a second. With a low priority it could miss its bound on a busy host.
+    /// Takes about a second. It runs at normal priority, because it could otherwise time out on a busy host.
     Brief,
-    /// It may take hours, and yields to the workloads.
+    /// May take hours, and runs at a lower priority than the workloads.
     Background,
-    /// It may take hours, and an operator or the next copy waits for it.
+    /// May take hours, and an operator or the next copy is waiting for it.
     Awaited,
 }
 
-/// Ends its process when it is dropped.
+/// A guard that stops the process when dropped.
 struct Running {
     child: Option<Child>,
     turn: Option<Turn>,
@@ -78,7 +83,7 @@ struct Running {
 impl Drop for Running {
     fn drop(&mut self) {
         let Some(mut child) = self.child.take().filter(|child| child.id().is_some()) else { return };
-        // Without a runtime, the child is killed as it is dropped.
+        // Without a runtime, dropping the child kills it.
         let Ok(runtime) = Handle::try_current() else { return };
         let turn = self.turn.take();
         runtime.spawn(async move {
@@ -88,7 +93,7 @@ impl Drop for Running {
     }
 }
 
-/// Gives each line of the output to `on_line`. It fails only if the program cannot be started.
+/// Runs the command, and passes each line of its output to `on_line`. Fails only if the program cannot be started.
 pub(super) async fn run(
     mut command: Command,
     input: &[u8],
@@ -102,7 +107,8 @@ pub(super) async fn run(
     let child = running.child.insert(command.spawn()?);
     let pid = child.id();
     if let Some(pid) = pid {
-        // restic needs much memory for a large repository, and would inherit the node's protection from the OOM killer.
+        // restic uses a lot of memory for a large repository, and must not inherit the node's protection from the OOM
+        // killer.
         let _ = fs::write(format!("/proc/{pid}/oom_score_adj"), "500");
     }
     let (time_max, late) = match pace {
@@ -130,7 +136,7 @@ pub(super) async fn run(
     Ok(Ended { outcome, errors: errors.into() })
 }
 
-/// Has the kernel kill restic when the thread ends that starts it. The threads of a runtime last as long as the worker.
+/// Makes the kernel kill restic when the thread that started it exits. A runtime's threads live as long as the worker.
 fn tie_to_worker(command: &mut Command, pace: Pace) {
     let worker = getpid();
     let prepare = move || -> io::Result<()> {
@@ -143,8 +149,8 @@ fn tie_to_worker(command: &mut Command, pace: Pace) {
         }
         Ok(())
     };
-    // SAFETY: the closure runs between fork and exec, where it may neither allocate nor take a lock. It only makes
-    // system calls, and its errors are plain numbers.
+    // SAFETY: the closure runs between fork and exec, where it must not allocate or take a lock. It only makes system
+    // calls, and its errors are plain numbers.
     #[allow(unsafe_code, reason = "no safe call sets a child's signal for the death of its parent")]
     let _ = unsafe { command.pre_exec(prepare) };
 }
@@ -155,7 +161,8 @@ async fn next_line(reader: &mut BufReader<impl AsyncRead + Unpin>, bytes_max: u6
     (length > 0).then_some(line)
 }
 
-/// The pipes stay with the child, so that none is closed when this is cancelled.
+/// Writes the input, reads the output, and waits for the process to exit. The pipes remain owned by `child`, so that
+/// cancelling this does not close them.
 async fn converse(
     child: &mut Child,
     input: &[u8],
@@ -166,7 +173,7 @@ async fn converse(
     let Child { stdin, stdout: Some(stdout), stderr: Some(stderr), .. } = &mut *child else { return Outcome::Killed };
     let write = async {
         if let Some(pipe) = stdin.as_mut() {
-            // If restic ends without reading, it says why.
+            // Ignore write errors. If restic exits without reading its input, it reports the reason itself.
             let _ = pipe.write_all(input).await;
         }
         *stdin = None;
@@ -184,7 +191,8 @@ async fn converse(
         let mut retries = 0;
         while let Some(line) = next_line(&mut reader, ERROR_LINE_BYTES_MAX).await {
             let line = String::from_utf8_lossy(&line).into_owned();
-            // Hours of work are worth restic's own patience, once it has opened the repository.
+            // Once a long call has opened the repository, let restic retry as often as it wants, because hours of work
+            // may be at stake.
             if causes::is_retry(&line) && (pace == Pace::Brief || causes::is_about_opening(&line)) {
                 retries += 1;
             }
@@ -211,19 +219,19 @@ async fn discard(pipe: Option<impl AsyncRead + Unpin>) {
     }
 }
 
-/// Interrupts restic if it still runs, and kills it if that does not end it.
+/// Interrupts restic if it is still running, and kills it if it does not exit.
 async fn end(child: &mut Child) {
     let Some(pid) = child.id().and_then(|id| Pid::from_raw(id.try_into().ok()?)) else { return };
-    // restic would take the end of its input for the end of the file, and store half of that.
+    // Keep stdin open. restic would treat its closing as the end of the file, and store a truncated file.
     let _input = child.stdin.take();
     let _ = kill_process(pid, Signal::INT);
-    // A pipe that is closed or full would stop restic before it has removed its lock.
+    // Keep draining the pipes, because a closed or full pipe would stop restic before it has removed its lock.
     let output = discard(child.stdout.take());
     let errors = discard(child.stderr.take());
     let _ = timeout(END_TIME_MAX, async { tokio::join!(output, errors, child.wait()) }).await;
     if child.id().is_some() {
         let _ = child.start_kill();
-        // A process that waits for a network share may never end.
+        // A process that is blocked on a network share may never exit.
         let _ = timeout(END_TIME_MAX, child.wait()).await;
     }
 }

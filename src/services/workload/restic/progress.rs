@@ -1,7 +1,8 @@
-//! Detects a run of restic that has stopped moving data, as when its storage freezes.
+//! Detects a restic run that has stopped moving data, for example because its storage hangs.
 //!
-//! restic's own progress reports do not serve for this. Only `backup` has them in every version, and on a slow link they
-//! stand still for as long as a pack file takes. The kernel counts every byte that a process reads or writes.
+//! restic's own progress reports are unsuitable for this. Only `backup` has them in every version, and on a slow link
+//! they do not advance while a pack file is being transferred. This module uses the kernel's counters instead, which
+//! include every byte that a process reads or writes.
 
 use std::{
     fs,
@@ -15,10 +16,10 @@ use tokio::{task::spawn_blocking, time::sleep};
 /// A run that moves less than this within its time limit is stalled. Refreshing a lock takes a few KiB.
 const PROGRESS_BYTES_MIN: u64 = 64 << 10;
 
-/// How often the counters are read within the time limit. An abort comes up to one such interval late.
+/// The number of samples within the time limit. An abort can be late by up to one sampling interval.
 const SAMPLES: u32 = 24;
 
-/// What the kernel has counted for some processes.
+/// The kernel's I/O counters for one or more processes.
 #[derive(Clone, Copy, Debug, Default)]
 struct Counters {
     /// The bytes that passed through system calls.
@@ -50,8 +51,9 @@ impl Counters {
 
     /// The bytes of progress between two samples.
     ///
-    /// A host that is short of memory evicts the pages of an idle restic, which then reads its own code from the disk
-    /// again. The kernel does not count those bytes separately, so disk reads next to a page fault are ignored.
+    /// Under memory pressure, the host evicts an idle restic's pages, and restic then rereads its own code from disk.
+    /// The kernel does not count those bytes separately, so disk reads are ignored in any interval with a major page
+    /// fault.
     const fn progress_since(self, before: Self) -> u64 {
         let transferred = self.transferred.abs_diff(before.transferred);
         if self.major_faults != before.major_faults {
@@ -61,7 +63,7 @@ impl Counters {
     }
 }
 
-/// The process with its descendants, because `restic` may be a script that starts the real program.
+/// Returns a process and its descendants, because `restic` may be a wrapper script that starts the real program.
 fn family_of(pid: u32) -> Vec<u32> {
     let mut parents = Vec::new();
     for entry in fs::read_dir("/proc").into_iter().flatten().flatten() {
@@ -125,7 +127,7 @@ mod tests {
     #[tokio::test]
     async fn only_a_process_that_moves_no_data_is_stalled() {
         let limit = Duration::from_millis(800);
-        // The second process works only in its child, as a wrapper script does.
+        // The second script does its work in a child process, like a wrapper script.
         for (script, wait, expected) in
             [("exec sleep 60", 30, true), ("timeout 3 cat /dev/zero >/dev/null; :", 2, false)]
         {

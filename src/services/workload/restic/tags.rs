@@ -1,5 +1,5 @@
-//! What a snapshot records about itself, as tags of the form `NAME:VALUE`. Every version of restic lists tags, and
-//! release 0.4.0 ignores these.
+//! Snapshot metadata, stored as tags of the form `NAME:VALUE`. Every version of restic lists tags, and release 0.4.0
+//! ignores these tags.
 
 use std::{ffi::OsString, str::FromStr};
 
@@ -7,7 +7,7 @@ use postroad_cluster::{id::Version, workload::backup::lineage::ClusterId};
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(in crate::workload) struct Tags {
-    /// The size of the data, without images. restic records a size only from 0.17.
+    /// The size of the data, excluding images. restic itself only records a size from version 0.17.
     pub(in crate::workload) bytes: Option<u64>,
     pub(in crate::workload) files: Option<u64>,
     /// The log entry that started the backup.
@@ -33,7 +33,7 @@ impl Tags {
         }
     }
 
-    /// The options of `restic backup`.
+    /// The `restic backup` options that set these tags.
     pub(super) fn arguments(&self) -> impl Iterator<Item = OsString> {
         [
             argument("bytes", self.bytes),

@@ -1,7 +1,7 @@
-//! Gets a snapshot into the scratch directory, and finds a workload's roots and images there.
+//! Downloads a snapshot into the scratch directory, and locates a workload's roots and images in it.
 //!
-//! A stolen host can forge its workload's snapshots. So no path of the manifest is used until it is known to lead to
-//! a file or a directory below the top, through no link.
+//! A stolen host can forge its workload's snapshots. A path from the manifest is therefore used only after checking
+//! that it leads to a file or directory inside the download, without following any symbolic link.
 
 use std::{
     fs::File,
@@ -44,7 +44,7 @@ use crate::workload::{
     restic::{Contents, Restic, failure},
 };
 
-/// How often the disk is looked at during a download. A fast disk takes some hundred MiB in that time.
+/// How often free disk space is checked during a download. A fast disk writes a few hundred MiB in that time.
 const ROOM_INTERVAL: Duration = Duration::from_millis(200);
 
 /// The most roots that a manifest may list. This is far more than a workload can have.
@@ -52,7 +52,7 @@ const ROOTS_MAX: usize = 1_000;
 
 const MAKE_ROOM: &str = "Free that space. Without --to, a restore also needs space for the files that it replaces";
 
-/// A path of a snapshot that was restored below `top`, if that has one of these kinds there.
+/// Resolves a path in a snapshot that was restored to `top`. Returns `None` unless it exists and is one of `kinds`.
 fn locate(top: &Path, path: &str, kinds: &[Kind]) -> Option<PathBuf> {
     let below = layout::below(path)?;
     let files = SystemFiles::new(None, vec![(String::new(), top.to_owned())]).ok()?;
@@ -72,7 +72,7 @@ fn read_manifest(top: &Path) -> Result<Manifest, BackupError> {
     Manifest::parse(&text)
 }
 
-/// All roots of the snapshot below `top`, with their paths. The directory of its images counts as one.
+/// Returns all roots of the snapshot at `top`, with their paths. The directory that holds the images counts as a root.
 fn find_all_roots(top: &Path) -> Result<(Vec<DataRoot>, Vec<PathBuf>), BackupError> {
     let mut manifest = read_manifest(top)?;
     if !manifest.images.is_empty() {
@@ -89,7 +89,8 @@ fn find_all_roots(top: &Path) -> Result<(Vec<DataRoot>, Vec<PathBuf>), BackupErr
     Ok((roots, paths))
 }
 
-/// Reads the manifest below `top`, and returns it with the path of each root. One that it lacks is at `nowhere`.
+/// Reads the manifest under `top`, and returns it with the path of each root. A root that is not in the manifest gets
+/// the path `nowhere`.
 fn find_roots(top: &Path, roots: &[DataRoot], nowhere: &Path) -> Result<(Manifest, Vec<PathBuf>), BackupError> {
     let manifest = read_manifest(top)?;
     let paths = paths_of(top, &manifest, roots, nowhere)?;
@@ -121,7 +122,7 @@ async fn choose_disk(restic: &Restic, contents: &Contents, scratch: &Scratch, di
     let mut needed = contents.bytes;
     let mut advice = MAKE_ROOM;
     if needed > free {
-        // Only the manifest knows how much of that are holes and hard links.
+        // Only the manifest records the size without holes and duplicate hard links.
         let text = restic.read(contents, &format!("/{}", manifest::FILE), manifest::BYTES_MAX).await?;
         let stored_bytes = Manifest::parse(&text)?.stored_bytes;
         if stored_bytes > free || restic.restores_holes() {
@@ -143,7 +144,8 @@ async fn choose_disk(restic: &Restic, contents: &Contents, scratch: &Scratch, di
     on_own_disk(move || scratch.renew_in(disks.choose(scratch::DIRECTORY, needed)?.as_deref())).await
 }
 
-/// Ends when only the reserve is left. The manifest may lie, and others write to the disk too.
+/// Completes when only the disk's reserve is left. The initial check is not enough, because the manifest may be wrong
+/// and other programs also write to the disk.
 async fn wait_until_full(scratch: &Scratch, contents: &Contents) -> BackupError {
     loop {
         sleep(ROOM_INTERVAL).await;
@@ -181,7 +183,7 @@ impl SystemData {
         Ok(scratch)
     }
 
-    /// The copier reads these files into the vault, which is in the workload's own directory.
+    /// Opens the downloaded files for the copier, together with the workload's copier directory, which holds the vault.
     async fn open_download(
         &self,
         workload: &Name,
@@ -192,7 +194,7 @@ impl SystemData {
         files.map_err(|error| failure(BackupCause::Other, &error.to_string(), "Check the node's data directory"))
     }
 
-    /// Downloads everything that a snapshot contains. Its images stay files, and the engine gets none.
+    /// Downloads everything that a snapshot contains. Its images remain files, and are not loaded into the engine.
     pub(super) async fn download_all(
         &self,
         repository: &Repository,
@@ -228,7 +230,7 @@ impl SystemData {
                 let what = format!("the image {image} could not be loaded: {reason}");
                 return Err(failure(BackupCause::Other, &what, "Mend that, or choose another backup"));
             }
-            // The data is worth having without an image.
+            // The data is still worth restoring without the image.
             tracing::warn!(workload = %data.workload, image, reason, "an image of a backup was not loaded");
         }
         if data.roots.is_empty() {
@@ -237,7 +239,8 @@ impl SystemData {
         self.open_download(&data.workload, data.roots, paths).await
     }
 
-    /// A backup from before the last deploy has other images than the workload runs.
+    /// Checks that the engine has the workload's own images. A backup from before the last deploy contains different
+    /// images.
     async fn check_own_images(&self, data: &WantedData) -> Result<(), BackupError> {
         let Some(containers) = &data.program.containers else { return Ok(()) };
         let engine_failure = |reason: String| failure(BackupCause::Other, &reason, "Check the host's engine");

@@ -1,4 +1,5 @@
-//! What a directory needs to be the location of backups. restic would make a missing one, on whatever disk lies below.
+//! Checks that a directory is suitable as the backup location. restic itself would create a missing directory on
+//! whatever disk happens to be underneath.
 
 use std::{fs, io, path::Path};
 
@@ -34,7 +35,7 @@ fn unusable(directory: &str, error: &io::Error) -> BackupError {
         io::ErrorKind::NotFound | io::ErrorKind::NotADirectory => {
             failure(BackupCause::Absent, &format!("this host has no directory {directory}"), MOUNT)
         }
-        // The unit of a node without workloads makes everything read-only but the data directory.
+        // On a node without workloads, the systemd unit makes everything except the data directory read-only.
         io::ErrorKind::ReadOnlyFilesystem => {
             let advice = "Mount it writable, and if the node's unit has a sandbox, add it to ReadWritePaths= with \
                           systemctl edit postroad and restart the node";
@@ -49,7 +50,7 @@ fn unusable(directory: &str, error: &io::Error) -> BackupError {
     }
 }
 
-/// `node` is the node's data directory.
+/// Checks that this host can use the repository's directory for `purpose`. `node` is the node's data directory.
 pub(super) fn check(repository: &Repository, node: &Path, purpose: Purpose) -> Result<(), BackupError> {
     let directory = repository.location.as_str();
     let refuse = |why: &str| Err(failure(BackupCause::Other, &format!("{directory} {why}"), CHOOSE_ANOTHER));
@@ -61,7 +62,7 @@ pub(super) fn check(repository: &Repository, node: &Path, purpose: Purpose) -> R
     if !top.is_dir() {
         return Err(failed(io::ErrorKind::NotADirectory.into()));
     }
-    // The repository itself may be a link.
+    // The repository itself may be a symbolic link.
     let own = fitness::resolve(Path::new(&path(repository))).map_err(failed)?;
     if fitness::is_system(&top) || fitness::is_system(&own) {
         return refuse("belongs to the host's system");
@@ -69,7 +70,8 @@ pub(super) fn check(repository: &Repository, node: &Path, purpose: Purpose) -> R
     if top.starts_with(node) || own.starts_with(node) || node.starts_with(&own) {
         return refuse(&format!("overlaps the node's data directory {}", node.display()));
     }
-    // The cluster's repository is made first. Without it, this is a bare mount point or a directory of this host alone.
+    // The cluster's repository is always created first. If it is missing, this is an unmounted mount point or a
+    // directory that is local to this host.
     let cluster = format!("{}/config", location::repository(directory, None));
     if repository.workload.is_some() && !Path::new(&cluster).try_exists().map_err(failed)? {
         let what = format!("{directory} on this host lacks the cluster's repository");
@@ -82,7 +84,8 @@ pub(super) fn check(repository: &Repository, node: &Path, purpose: Purpose) -> R
     Ok(())
 }
 
-/// Refuses a repository that would be lost with the data, and would be a part of each of its own backups.
+/// Rejects a repository that overlaps the data. It would be lost with the data, and included in each of its own
+/// backups.
 pub(super) fn check_apart(repository: &Repository, data: &[Found]) -> Result<(), BackupError> {
     let directory = repository.location.as_str();
     let own = fitness::resolve(Path::new(&path(repository))).map_err(|error| unusable(directory, &error))?;

@@ -1,6 +1,7 @@
-//! What a workload's snapshot says about itself. Hosts keep a volume at different paths, and a stage at yet another.
+//! The manifest in a workload's snapshot, which records where each root and image is. It is needed because a volume's
+//! path differs between hosts, and differs again in a staging copy.
 //!
-//! Backups outlive releases, so each later one has to read this format.
+//! Backups outlive releases, so every later release must be able to read this format.
 
 use postroad_cluster::workload::{
     backup::{BackupCause, BackupError},
@@ -12,11 +13,11 @@ use serde_json::Value;
 
 use crate::workload::restic::failure;
 
-/// The directory at the top of a snapshot that has the manifest and the images.
+/// The top-level directory of a snapshot that holds the manifest and the images.
 pub(super) const DIRECTORY: &str = ".postroad";
 pub(super) const FILE: &str = ".postroad/manifest.json";
 
-/// The most that is read of a manifest. Each root and each image takes a few hundred bytes.
+/// The maximum number of bytes read from a manifest. Each root and each image takes a few hundred bytes.
 pub(super) const BYTES_MAX: usize = 1 << 20;
 
 const FORMAT: u64 = 1;
@@ -25,18 +26,18 @@ const FORMAT: u64 = 1;
 pub(super) struct Manifest {
     format: u64,
     roots: Vec<Entry>,
-    /// Those that the snapshot has, each in its [`image_file`].
+    /// The images in the snapshot, each stored in its [`image_file`].
     pub(super) images: Vec<PinnedImage>,
-    /// The room that the files and the images take, without their holes.
+    /// The disk space that the files and images use, excluding holes.
     pub(super) stored_bytes: u64,
 }
 
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
 struct Entry {
     kind: RootKind,
-    /// The volume's name, or the path that the workload names.
+    /// The volume's name, or the path in the workload's specification.
     name: String,
-    /// Where it is in the snapshot.
+    /// The root's path in the snapshot.
     at: String,
 }
 
@@ -54,7 +55,7 @@ fn kind_and_name(root: &DataRoot) -> (RootKind, &str) {
     }
 }
 
-/// Where a snapshot has an image, as an archive of `docker save`. Nothing if its digest is malformed.
+/// The path of an image's `docker save` archive in a snapshot, or `None` if its digest is malformed.
 pub(super) fn image_file(image: &PinnedImage) -> Option<String> {
     let digits = image.digest.strip_prefix("sha256:")?;
     let is_digest = digits.len() == 64 && digits.bytes().all(|digit| digit.is_ascii_hexdigit());

@@ -20,7 +20,7 @@ use postroad_cluster::{
 
 use crate::workload::data::{fitness, make_directory};
 
-/// Links into these trees do not lead to data.
+/// Links into these directories do not point to workload data.
 const OWN_TREES: [&str; 4] = ["/etc", "/tmp", "/usr", "/var/run"];
 
 /// Calls `visit` for everything below `top` except directories. It fails if `top` is missing, which restic would skip.
@@ -40,7 +40,8 @@ fn walk(top: &Path, mut visit: impl FnMut(&Path, &fs::Metadata) -> io::Result<()
     Ok(())
 }
 
-/// Distinguishes a directory from another at the same path. Editors replace files, so all files are the same.
+/// Distinguishes a directory from another one at the same path. All regular files have the same identity, because
+/// editors replace files when they save them.
 fn identity(path: &Path) -> u64 {
     let Some(about) = fs::metadata(path).ok().filter(fs::Metadata::is_dir) else { return 0 };
     let born = about.created().ok().and_then(|time| time.duration_since(UNIX_EPOCH).ok()).unwrap_or_default();
@@ -50,7 +51,7 @@ fn identity(path: &Path) -> u64 {
 #[derive(Default)]
 pub(super) struct Survey {
     pub(super) contents: Contents,
-    /// The disk space that everything takes, without holes.
+    /// The total disk space used, excluding holes.
     pub(super) stored_bytes: u64,
 }
 
@@ -59,7 +60,7 @@ impl Survey {
         self.stored_bytes += about.len().min(about.blocks() * 512) / about.nlink().max(1);
     }
 
-    /// Adds a root whose files restic reads at `top`. The workload has them at `original`.
+    /// Adds a root whose files restic reads from `top`. `original` is the path at which the workload uses them.
     pub(super) fn add_root(
         &mut self,
         data: &WantedData,
@@ -97,7 +98,8 @@ impl Survey {
     }
 }
 
-/// Reads the run of the last backup that this host has made. An older one than the log's shows that the disk was set back.
+/// Reads the run of the last backup that this host made. If it is older than the run in the log, the disk was rolled
+/// back.
 pub(super) fn read_last_run(file: &Path) -> Option<Version> {
     fs::read_to_string(file).ok()?.trim().parse().ok().map(Version)
 }
@@ -105,7 +107,7 @@ pub(super) fn read_last_run(file: &Path) -> Option<Version> {
 pub(super) fn write_last_run(file: &Path, run: Version) -> io::Result<()> {
     let Some(directory) = file.parent() else { return Ok(()) };
     make_directory(directory, 0o700)?;
-    // A power cut may leave the file empty, which reads as unknown. It must not leave the previous number.
+    // A power failure may leave the file empty, which is read as unknown. It must not leave the previous number.
     let mut file = File::create(file)?;
     file.write_all(run.0.to_string().as_bytes())?;
     file.sync_all()

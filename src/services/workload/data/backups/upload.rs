@@ -1,8 +1,8 @@
-//! Puts a workload's files into a snapshot, with a manifest and the images that no registry has.
+//! Stores a workload's files in a snapshot, along with a manifest and the images that are not in any registry.
 //!
-//! restic runs at the top of the scratch directory. So the snapshot has a standby's roots at their own paths, and those
-//! of a stage at their places below the top. Both stay the same from night to night, so restic finds the
-//! last snapshot, and skips the files of a standby that have not changed since.
+//! restic runs at the top of the scratch directory. A snapshot therefore has a standby's roots at their absolute paths,
+//! and a staging copy's roots at their paths relative to that directory. Both stay the same from night to night, so
+//! restic finds the previous snapshot and skips a standby's unchanged files.
 
 use std::{
     fs::{self, File},
@@ -39,10 +39,11 @@ fn of_data(error: Error) -> BackupError {
     BackupError::new(BackupCause::Data, shortened(&error.to_string(), DATA_REASON_BYTES_MAX - 1))
 }
 
-/// Where the node records the last run of each workload, in its data directory.
+/// The subdirectory of the data directory in which the node records each workload's last run.
 const LAST_RUNS: &str = "restic/last-runs";
 
-/// `paths` has the place of each root, and then that of the manifest and the images.
+/// Measures the files to back up. `paths` holds the path of each root, followed by the directory of the manifest and
+/// the images.
 async fn survey(
     data: WantedData,
     paths: Vec<PathBuf>,
@@ -64,7 +65,7 @@ async fn survey(
 }
 
 impl SystemData {
-    /// Finds the data's own roots, and checks that the repository is not among them.
+    /// Locates the data's own roots, and checks that they do not overlap the repository.
     async fn find_for_backup(&self, repository: &Repository, data: &WantedData) -> Result<Vec<Found>, BackupError> {
         let all = in_time(self.find_all(&data.workload, &data.roots)).await.map_err(of_data)?;
         if location::is_directory(repository) {
@@ -75,7 +76,7 @@ impl SystemData {
         Ok(all)
     }
 
-    /// The paths of the data's own roots, if restic may read them with the node's rights.
+    /// Returns the paths of the data's own roots, provided that restic may read them with the node's privileges.
     async fn paths_in_place(&self, data: &WantedData, all: Vec<Found>) -> Result<Vec<PathBuf>, Error> {
         refuse_unfit(&all)?;
         if self.user_for(&data.program).await?.is_some() {
@@ -126,11 +127,12 @@ impl SystemData {
         })
         .await?;
         let warning = self.export_images(data, &scratch, &mut manifest).await;
-        // The data is worth having without an image. Without data, the snapshot would only hide an earlier one that is whole.
+        // Data is still worth backing up without an image. But if there is no data, the snapshot would only hide an
+        // earlier, complete one.
         if has_only_images && let Some(lack) = &warning {
             return Err(BackupError::new(BackupCause::Data, lack.clone()));
         }
-        // An absolute path stays as it is.
+        // `join` leaves an absolute path unchanged.
         let measured: Vec<PathBuf> = paths.iter().map(|path| scratch.files().join(path)).collect();
         let last_run = self.node.join(LAST_RUNS).join(data.workload.as_str());
         let Survey { contents, stored_bytes } = survey(data.clone(), measured, originals, last_run.clone()).await?;
@@ -139,7 +141,8 @@ impl SystemData {
         on_own_disk(move || fs::write(written.files().join(manifest::FILE), serde_json::to_vec_pretty(&manifest)?))
             .await?;
 
-        // A stage is beside the running workload, and holds nothing up. Copies wait while restic reads a standby's files.
+        // A staging copy shares its host with the running workload and blocks nothing, so it gets a low priority.
+        // Reading a standby's files blocks new copies.
         let pace = if content.is_staged || has_only_images { Pace::Background } else { Pace::Awaited };
         let total = contents.total();
         let tags = Tags {
@@ -156,7 +159,8 @@ impl SystemData {
         Ok(made)
     }
 
-    /// Writes the images that no registry has beside the manifest. Returns a warning if one is lacking.
+    /// Exports the images that are not in any registry, next to the manifest. Returns a warning if one could not be
+    /// exported.
     async fn export_images(&self, data: &WantedData, scratch: &Scratch, manifest: &mut Manifest) -> Option<String> {
         let containers = data.program.containers.as_ref()?;
         let mut warning = None;
