@@ -1,4 +1,4 @@
-//! The state of an update, and the step of each node.
+//! The status of an update, and the progress of each node.
 
 use postroad_cluster::{
     id::{Name, NodeId, Version},
@@ -11,7 +11,7 @@ use postroad_cluster::{
 use postroad_core::{level::Level, time::WallTime};
 use serde::{Deserialize, Serialize};
 
-/// The answer of `update status`.
+/// The response to `update status`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct UpdateStatus {
     pub now: WallTime,
@@ -23,20 +23,20 @@ pub struct UpdateStatus {
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RunStatus {
-    /// The log entry that began it.
+    /// The log entry that started the run.
     pub id: Version,
-    /// The log entry that changed it last.
+    /// The log entry that last changed the run.
     pub changed: Version,
     pub began: WallTime,
-    /// The release that it installs, or that a restore removes.
+    /// The release that the run installs, or that a restore removes.
     pub version: String,
     pub state: RunState,
     pub is_restore: bool,
-    /// Whether `update restore` would take some node back.
+    /// Whether `update restore` would roll back any node.
     pub can_restore: bool,
-    /// The format level that `update confirm` would bring.
+    /// The format level that `update confirm` would enable.
     pub next_level: Option<Level>,
-    /// Relays, other nodes, then control nodes.
+    /// The nodes in order: relays, then other nodes, then control nodes.
     pub nodes: Vec<NodeStep>,
 }
 
@@ -51,20 +51,20 @@ impl RunStatus {
         self.nodes.iter().filter(|node| node.phase == Phase::Done).count()
     }
 
-    /// Whether anything still happens without an operator.
+    /// Whether the run is still making progress without operator action.
     #[must_use]
     pub fn is_active(&self) -> bool {
         self.state == RunState::Running || self.nodes.iter().any(|node| node.phase.is_under_way())
     }
 
-    /// Whether it has not ended yet.
+    /// Whether the run has not ended yet.
     #[must_use]
     pub const fn is_open(&self) -> bool {
         !matches!(self.state, RunState::Finished | RunState::Abandoned)
     }
 
-    /// One line: `update to 0.3.0 is running: 2 of 5 nodes done, fra-1 draining`. An update that has stopped halfway
-    /// names the nodes that it has reached.
+    /// A one-line summary, such as `update to 0.3.0 is running: 2 of 5 nodes done, fra-1 draining`. If the update
+    /// stopped halfway, the summary also lists the nodes that it reached.
     #[must_use]
     pub fn summary(&self) -> String {
         let busy = self.nodes.iter().filter(|node| node.phase.is_under_way());
@@ -83,12 +83,12 @@ impl RunStatus {
         format!("{title} {verb} {state}: {done} of {all} nodes done{busy}{reached}")
     }
 
-    /// The node that has failed last. Those that were done before it may have gone back since.
+    /// The node that failed most recently. Nodes that finished before it may have rolled back since.
     fn failed(&self) -> Option<&NodeStep> {
         self.nodes.iter().rev().filter(|node| node.phase == Phase::Failed).max_by_key(|node| node.since)
     }
 
-    /// The node at which the run has failed, with the reason.
+    /// Describes the node at which the run failed, and the reason.
     #[must_use]
     pub fn failure(&self) -> Option<String> {
         let node = self.failed()?;
@@ -139,11 +139,11 @@ pub struct NodeStep {
     pub kind: Kind,
     pub phase: Phase,
     pub since: WallTime,
-    /// The version that it ran before the update, once its turn has begun.
+    /// The version that the node ran before the update. Set once its turn has started.
     pub previous: Option<String>,
-    /// The version that it is to run.
+    /// The version that the node should run.
     pub goal: String,
-    /// The version that it has last reported to the leader, once the run has stopped.
+    /// The version that the node last reported to the leader. Set once the run has stopped.
     #[serde(default)]
     pub runs: Option<String>,
     pub note: String,

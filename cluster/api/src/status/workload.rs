@@ -1,4 +1,4 @@
-//! The state of a workload, of the nodes that may run it, and of the voters of its lease.
+//! The status of a workload, of the nodes that may run it, and of the voters on its lease.
 
 use std::time::Duration;
 
@@ -45,7 +45,7 @@ mod stray_link;
 pub mod verdict;
 mod verdict_text;
 
-/// A replica that is replaced by another one is back within this.
+/// The time within which a replaced replica is expected to be running again.
 const REPLACED_WITHIN: Duration = Duration::from_mins(1);
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -53,83 +53,86 @@ const REPLACED_WITHIN: Duration = Duration::from_mins(1);
 pub struct WorkloadStatus {
     pub name: Name,
     pub state: WorkloadState,
-    /// Why it is in that state, as a sentence without a full stop; nothing where all is as it should be.
+    /// The reason for that state, as a sentence without a final period. `None` if everything is normal.
     pub reason: Option<String>,
-    /// The replicas that run.
+    /// The running replicas.
     #[serde(rename = "copies")]
     pub replicas: Vec<ReplicaStatus>,
-    /// The nodes that are about to start one.
+    /// The nodes that are about to start a replica.
     #[serde(default)]
     pub starting: Vec<String>,
-    /// How many are to run.
+    /// The desired number of replicas.
     pub wanted: u32,
-    /// Whether the only replica goes without a lease. It may overlap with the next one, unless `only_node` is set.
-    /// Commands of earlier releases wait for a lease while this is false. The declared mode is in the specification.
+    /// Whether the only replica runs without a lease. It may then overlap with its successor, unless `only_node` is
+    /// set.
+    ///
+    /// Commands from earlier releases wait for a lease while this is false. The declared mode is in the specification.
     #[serde(default)]
     pub available_mode: bool,
-    /// The node of a strict workload that names no other. Such a workload cannot fail over, and needs no lease.
+    /// The node of a strict workload that lists only one node. Such a workload cannot fail over, and needs no lease.
     #[serde(default)]
     pub only_node: Option<String>,
-    /// How soon another node takes over the lease.
+    /// How quickly another node takes over the lease.
     pub failover: FailoverSpeed,
-    /// The nodes that may run it, the preferred one first.
+    /// The nodes that may run the workload, with the preferred node first.
     pub candidates: Vec<CandidateStatus>,
     /// The node that gets a replica if one is lost.
     pub next: Option<String>,
-    /// The spares that would replace a lost replica while all control nodes are down, in their order.
+    /// The spares that would replace a lost replica while all control nodes are down, in order.
     #[serde(default)]
     pub would_step_in: Vec<String>,
-    /// Why a replacement needs the control nodes, where it does. With a lease, it says what happens without them.
+    /// Why replacing a replica needs the control nodes, if it does. For a workload with a lease, this describes what
+    /// happens without them.
     #[serde(default)]
     pub needs_control: Option<String>,
-    /// What a replica takes of its host: its limits, or else the most that one uses.
+    /// The host resources that a replica needs: its limits, or otherwise the highest usage of any replica.
     #[serde(default)]
     pub need: Amount,
-    /// The nodes after whose loss its replica would lack room.
+    /// The nodes whose loss would leave no capacity for their replica elsewhere.
     #[serde(default)]
     pub no_room_without: Vec<String>,
-    /// The relays that vote on who has the lease.
+    /// The relays that vote on which node holds the lease.
     pub voters: Vec<VoterStatus>,
-    /// The nodes that accept nothing for it although they should, and why.
+    /// The nodes that should accept connections for the workload but do not, each with the reason.
     #[serde(default)]
     pub closed: Vec<(String, String)>,
-    /// The replicas that were killed during a planned stop, the last one of each node.
+    /// The replicas that were killed during a planned stop. Only the most recent one on each node is listed.
     #[serde(default)]
     pub killed: Vec<KilledReplica>,
-    /// The nodes that had a replica last, where none runs now.
+    /// The nodes that most recently ran a replica and have none now.
     #[serde(default)]
     pub ran_last: Vec<String>,
-    /// The nodes that run it or vote on it and hear of no change, each with the reason.
+    /// The nodes that run the workload or vote on it but are not receiving changes, each with the reason.
     #[serde(default)]
     pub unreached: Vec<(String, String)>,
-    /// The unreachable nodes whose replicas were given up and may still run, since no lease stops them.
+    /// The unreachable nodes whose replicas were abandoned but may still be running, because no lease stops them.
     #[serde(default)]
     pub unfenced: Vec<String>,
-    /// The nodes whose hosts would take along a majority that it or its takeover needs, each with what would be left.
+    /// The nodes whose loss would break a quorum that the workload or its failover needs, each with what would remain.
     #[serde(default)]
     pub single_points: Vec<(String, String)>,
-    /// The revision that its specification describes. Nodes of earlier releases name none.
+    /// The revision that the specification describes. Nodes on earlier releases do not report it.
     #[serde(default)]
     pub revision: Option<u32>,
-    /// The latest rollout, whether it is under way or has ended.
+    /// The latest rollout, whether it is in progress or has ended.
     #[serde(default)]
     pub rollout: Option<RolloutStatus>,
-    /// Whether a restart waits for the end of that rollout.
+    /// Whether a restart is waiting for that rollout to end.
     #[serde(default)]
     pub is_restart_queued: bool,
-    /// Whether a restart waits until its first replica has been healthy for long enough.
+    /// Whether a restart is waiting until its first replica has been healthy for long enough.
     #[serde(default)]
     pub is_restart_on_trial: bool,
-    /// Whether its rollout waits for the command of `--before-rollout`.
+    /// Whether the rollout is waiting for the `--before-rollout` command.
     #[serde(default)]
     pub awaits_command: bool,
     /// The node on which that command runs.
     #[serde(default)]
     pub command_node: Option<String>,
-    /// The failure at which the last restart has halted.
+    /// The failure that halted the last restart.
     #[serde(default)]
     pub restart_error: Option<RolloutError>,
-    /// The kind of its containers; nothing for a process.
+    /// The kind of containers that the workload runs, or `None` for a process.
     #[serde(default)]
     pub kind: Option<ContainerKind>,
     /// The hosts that do not have the images for an update or a move yet, each with the reason.
@@ -140,43 +143,44 @@ pub struct WorkloadStatus {
     pub unlinked: Vec<(String, String)>,
     #[serde(default)]
     pub original: Option<OriginalStatus>,
-    /// Where clients reach it, apart from redirects: a URL or a listening address, each with the nodes that have it.
+    /// The URLs and listening addresses at which clients reach the workload, excluding redirects, each with the nodes
+    /// that serve it.
     #[serde(default)]
     pub addresses: Vec<(String, Vec<String>)>,
-    /// Whether connections reach its containers from 127.0.0.1. Nothing for a process, and from nodes of earlier
+    /// Whether connections reach the containers from 127.0.0.1. `None` for a process, and from nodes on earlier
     /// releases.
     #[serde(default)]
     pub loopback: Option<bool>,
-    /// Whether it has a volume or a directory with data, so that it runs only where that is.
+    /// Whether the workload has a volume or directory with data, so that it can only run where that data is.
     #[serde(default)]
     pub has_data: bool,
-    /// Who has that data and its copy, once the workload has named a second node.
+    /// Which nodes hold the data and its copy. Set once the workload lists a second node.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub data: Option<Box<DataStatus>>,
-    /// How its backups have gone. Nothing while backups are off, or if it has no data.
+    /// The status of the backups. `None` while backups are disabled, or if the workload has nothing to back up.
     #[doc(hidden)]
     #[serde(default)]
     pub backup: Option<Box<backup::BackupStatus>>,
-    /// The copies of its data that can be restored now, the newest first.
+    /// The copies of the data that can be restored now, newest first.
     #[doc(hidden)]
     #[serde(default)]
     pub kept_copies: Vec<restore::Moment>,
-    /// The room that the earlier and the held ones take on their hosts.
+    /// The disk space that the earlier and held copies use on their hosts.
     #[doc(hidden)]
     #[serde(default)]
     pub earlier_bytes: u64,
-    /// The nodes that have its data or get copies, and do not report. Their copies are not listed.
+    /// The nodes that hold the data or receive copies but are not reporting. Their copies are not listed.
     #[doc(hidden)]
     #[serde(default)]
     pub silent_hosts: Vec<String>,
     #[doc(hidden)]
     #[serde(default)]
     pub restore: Option<Box<restore::RestoreStatus>>,
-    /// How the latest restore of its data has ended.
+    /// The outcome of the latest restore.
     #[doc(hidden)]
     #[serde(default)]
     pub last_restore: Option<Box<restore::RestoreOutcomeStatus>>,
-    /// Whether nothing starts before a restore, because the only host of its data was lost.
+    /// Whether the workload cannot start until it is restored, because the only host of its data was lost.
     #[doc(hidden)]
     #[serde(default)]
     pub awaits_restore: bool,
@@ -193,29 +197,31 @@ pub struct WorkloadStatus {
     #[doc(hidden)]
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub restore_history: Option<Box<restore_history::RestoreHistory>>,
-    /// What each loss would do to it. It is missing while the workload is stopped or has no reachable node, while no
-    /// leader answers, and in the answers of earlier releases. `would_step_in`, `needs_control`, `no_room_without` and
-    /// `single_points` are derived from it.
+    /// The forecast of how each failure would affect the workload.
+    ///
+    /// It is absent while the workload is stopped or has no reachable node, while no leader responds, and in responses
+    /// from earlier releases. `would_step_in`, `needs_control`, `no_room_without` and `single_points` are derived from
+    /// it.
     #[doc(hidden)]
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub verdict: Option<Box<verdict::Verdict>>,
 }
 
 impl WorkloadStatus {
-    /// The relays that vote now.
+    /// The number of relays that are currently voting.
     #[must_use]
     pub fn voting(&self) -> usize {
         self.voters.iter().filter(|voter| voter.obstacle.is_none()).count()
     }
 
-    /// How many of them have to agree.
+    /// The number of voters that form a quorum.
     #[must_use]
     pub const fn majority(&self) -> usize {
         self.voters.len() / 2 + 1
     }
 
-    /// How many voters may fail before its replica stops; `None` unless one runs under a lease. A relay that the
-    /// replica's node does not reach supports nobody, and does not count.
+    /// The number of voters that may fail before the replica stops, or `None` unless a replica is running under a
+    /// lease. A relay that the replica's node cannot reach supports nobody, and is not counted.
     #[doc(hidden)]
     #[must_use]
     pub fn spare_votes(&self) -> Option<u64> {
@@ -226,12 +232,12 @@ impl WorkloadStatus {
         Some(supporting.saturating_sub(self.majority()) as u64)
     }
 
-    /// The healthy replicas, which get connections.
+    /// The healthy replicas, which receive connections.
     pub fn serving(&self) -> impl Iterator<Item = &ReplicaStatus> {
         self.replicas.iter().filter(|replica| replica.obstacle.is_none())
     }
 
-    /// The nodes that could take over the only replica; of several replicas, the node that gets the next one.
+    /// The nodes that could take over the only replica. With several replicas, this is the node that gets the next one.
     pub fn spares(&self) -> impl Iterator<Item = &str> {
         self.free()
             .filter(|candidate| !candidate.is_pending && self.data.is_none())
@@ -245,7 +251,7 @@ impl WorkloadStatus {
         self.data.is_none() && self.free().any(|candidate| candidate.is_pending)
     }
 
-    /// Whether, for every replica, the loss of its host would also break the majority that a takeover needs.
+    /// Whether losing the host of any one replica would also break the quorum that a failover needs.
     #[doc(hidden)]
     #[must_use]
     pub fn lacks_majority_for_takeover(&self) -> bool {
@@ -256,7 +262,7 @@ impl WorkloadStatus {
         self.single_points.iter().any(|(known, _)| known == node)
     }
 
-    /// What happens to a lost replica without a lease while all control nodes are down, as a sentence.
+    /// Describes what happens to a lost replica without a lease while all control nodes are down.
     #[doc(hidden)]
     #[must_use]
     pub fn without_control(&self) -> Option<String> {
@@ -279,25 +285,25 @@ impl WorkloadStatus {
         free.filter(|candidate| self.replicas.iter().all(|replica| replica.node != candidate.node))
     }
 
-    /// Whether relays are to vote on who runs the only replica.
+    /// Whether relays must vote on which node runs the only replica.
     #[must_use]
     pub const fn needs_lease(&self) -> bool {
         self.wanted == 1 && !self.available_mode
     }
 
-    /// Whether it is to run, as far as that is known.
+    /// Whether the workload should be running, as far as is known.
     #[must_use]
     pub const fn is_wanted(&self) -> bool {
         !matches!(self.state, WorkloadState::Stopping | WorkloadState::Stopped)
     }
 
-    /// Whether it runs as it was asked to, with a lease or without.
+    /// Whether the workload is running as configured, with a lease if and only if it needs one.
     #[must_use]
     pub fn is_settled(&self) -> bool {
         self.state == WorkloadState::Running && self.needs_lease() != self.voters.is_empty() && !self.is_elsewhere()
     }
 
-    /// Whether a replica may still run on another node than its only one.
+    /// Whether a replica may still be running on a node other than `only_node`.
     fn is_elsewhere(&self) -> bool {
         let mut nodes = self
             .replicas
@@ -307,7 +313,7 @@ impl WorkloadStatus {
         self.only_node.as_ref().is_some_and(|only| nodes.any(|node| node != only))
     }
 
-    /// Whether replicas are missing only because no further node could run one.
+    /// Whether replicas are missing only because no other node can run one.
     #[must_use]
     pub fn has_no_node_left(&self) -> bool {
         self.state == WorkloadState::Degraded
@@ -321,14 +327,13 @@ impl WorkloadStatus {
             && (self.replicas.len() as u32) < self.wanted
     }
 
-    /// When a replica has stopped by itself last.
+    /// When a replica last exited unexpectedly.
     #[must_use]
     pub fn last_failure(&self) -> Option<WallTime> {
         self.candidates.iter().filter_map(|candidate| Some(candidate.failure.as_ref()?.0)).max()
     }
 
-    /// Whether a replica is missing only because all are being replaced, one after the other, or because it moves or
-    /// is being restored.
+    /// Whether a replica is missing only because of a rolling replacement, a move or a restore.
     #[doc(hidden)]
     pub fn is_changing(&self, now: WallTime) -> bool {
         let hangs = |replica: &ReplicaStatus| replica.obstacle.is_some() && now.since(replica.since) > REPLACED_WITHIN;
@@ -339,35 +344,36 @@ impl WorkloadStatus {
     }
 }
 
-/// A replica that was told to stop, and had to be killed.
+/// A replica that was asked to stop and had to be killed.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct KilledReplica {
     /// The name of its node.
     pub node: String,
     pub at: WallTime,
-    /// After how long, and why then.
+    /// How long after the request it was killed, and why at that time.
     pub reason: String,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum WorkloadState {
-    /// As many replicas run as are to.
+    /// The desired number of replicas is running.
     Running,
-    /// Some run, and fewer than are to; or a move or a restore of data has stopped the only one for a moment.
+    /// Some replicas are running, but fewer than desired. This also applies while a move or a restore has briefly
+    /// stopped the only replica.
     Degraded,
-    /// None runs, and some are to.
+    /// No replica is running, although at least one should be.
     Down,
-    /// It is being stopped.
+    /// The workload is being stopped.
     Stopping,
-    /// Nothing of it runs.
+    /// The workload is completely stopped.
     Stopped,
-    /// No control node knows: the leader was not reached.
+    /// The state is unknown, because the leader could not be reached.
     Unknown,
 }
 
 impl WorkloadState {
-    /// The name that people read.
+    /// The display name.
     #[must_use]
     pub const fn as_str(self) -> &'static str {
         match self {
@@ -385,35 +391,38 @@ impl WorkloadState {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[expect(clippy::struct_excessive_bools, reason = "scripts read these facts as fields")]
 pub struct CandidateStatus {
-    /// Its name.
+    /// The node's name.
     pub node: String,
-    /// Why it cannot take the workload over now, if so.
+    /// Why the node cannot take over the workload now, if it cannot.
     pub obstacle: Option<String>,
-    /// Whether its drain is the obstacle. Such a node still reports what runs on it.
+    /// Whether the obstacle is that the node is drained. Such a node still reports what runs on it.
     #[serde(default)]
     pub is_drained: bool,
-    /// When its last replica stopped by itself, and why.
+    /// When the node's last replica exited unexpectedly, and why.
     pub failure: Option<(WallTime, String)>,
-    /// Whether the obstacle is one that may pass by itself, such as a pull or an engine that restarts.
+    /// Whether the obstacle may clear without intervention, such as an image pull or an engine restart.
     #[serde(default)]
     pub is_preparing: bool,
-    /// Whether the obstacle is an error of its engine or of a pull.
+    /// Whether the obstacle is an engine error or a failed pull.
     #[serde(default)]
     pub is_stuck: bool,
-    /// Whether it runs workloads and says what runs on it, whatever its obstacle.
+    /// Whether the node runs workloads and reports what runs on it, regardless of any obstacle.
     #[serde(default)]
     pub is_reporting: bool,
-    /// The product and version of its container engine, for a workload of containers.
+    /// The product and version of the node's container engine. Set only for container workloads.
     #[serde(default)]
     pub engine: Option<String>,
     /// What is wrong with that engine, if anything.
     #[serde(default)]
     pub engine_problem: Option<String>,
-    /// Whether it could run the workload, but could not take it over yet: an adoption, a start or a move keeps the
-    /// workload to one node, or the news of its end has not arrived. Or it does not own the data.
+    /// Whether the node could run the workload but cannot take it over yet. This applies if:
+    ///
+    /// - an adoption, a start or a move pins the workload to one node
+    /// - the node has not yet learned that this has ended
+    /// - the node does not own the data
     #[serde(default)]
     pub is_pending: bool,
-    /// What its host has, and what is taken of that apart from this workload.
+    /// The host's resources, and how much of them is used by anything other than this workload.
     #[serde(default)]
     pub capacity: Option<Capacity>,
 }
@@ -423,17 +432,17 @@ pub struct CandidateStatus {
 pub struct VoterStatus {
     /// The name of its node.
     pub relay: String,
-    /// The name of the node that has its promise.
+    /// The name of the node that this relay has promised its vote to.
     pub supports: Option<String>,
-    /// How long that promise still lasted when it was reported.
+    /// The remaining duration of that promise when it was reported.
     #[serde(default)]
     pub left_ms: u64,
-    /// Why it does not vote now, if so.
+    /// Why the relay is not voting now, if it is not.
     pub obstacle: Option<String>,
 }
 
 impl VoterStatus {
-    /// Whom it supports and for how long, or why it does not vote.
+    /// Describes which node the relay supports and for how long, or why it is not voting.
     #[must_use]
     pub fn vote(&self) -> String {
         match (&self.obstacle, &self.supports) {
@@ -452,17 +461,17 @@ pub struct OriginalStatus {
     /// The name of the container, or of the project.
     pub name: String,
     pub state: AdoptionState,
-    /// What its node has found; nothing while that node is unreachable or has not looked yet.
+    /// The state that its node observed. `None` while that node is unreachable or has not checked yet.
     pub found: Option<OriginalState>,
-    /// What needs attention, as a sentence without a full stop.
+    /// What needs attention, as a sentence without a final period.
     pub problem: Option<String>,
-    /// Why its node could not take it over or give it back now, if so.
+    /// Why its node cannot take it over or hand it back now, if it cannot.
     #[serde(default)]
     pub obstacle: Option<String>,
 }
 
 impl OriginalStatus {
-    /// Whether its engine no longer has it. That is no problem, because clones run in its place.
+    /// Whether the engine no longer has the original. This is harmless, because clones run in its place.
     #[must_use]
     pub fn is_lost(&self) -> bool {
         self.found == Some(OriginalState::Lost)

@@ -1,5 +1,5 @@
-//! The JSON of the backups that restic keeps, and of the restores of a workload's data. No answer holds a key, a
-//! password or a variable.
+//! The JSON types for restic backups and for restores of a workload's data. No response contains a key, a password or
+//! an environment variable.
 
 use std::collections::BTreeMap;
 
@@ -14,13 +14,13 @@ use serde::{Deserialize, Serialize};
 
 use crate::status::workload::backup::BackupStatus;
 
-/// The shortest key. Whoever can read the storage may try keys without a limit.
+/// The minimum key length. Anyone who can read the storage can try an unlimited number of keys.
 const KEY_CHARS_MIN: usize = 32;
 
-/// The longest key, which is also the longest passphrase that `postroad restore` reads.
+/// The maximum key length, which is also the longest passphrase that `postroad restore` reads.
 const KEY_BYTES_MAX: usize = 1_024;
 
-/// The longest value of a variable. A session token of AWS has about half of that.
+/// The maximum length of a variable's value. An AWS session token is about half as long.
 const VALUE_BYTES_MAX: usize = 4_096;
 
 const MINUTES_OF_DAY: u32 = 24 * 60;
@@ -29,50 +29,52 @@ const MINUTES_OF_DAY: u32 = 24 * 60;
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct BackupPage {
-    /// The time of the answer.
+    /// The time of the response.
     pub now: WallTime,
-    /// This and the next two are null while backups are off.
+    /// This field, `at` and `cluster` are null while backups are disabled.
     pub location: Option<String>,
-    /// When the nightly backups begin, as `HH:MM` in UTC.
+    /// When the nightly backups start, as `HH:MM` in UTC.
     pub at: Option<String>,
     /// The number of nightly checks that together read all data. Zero means that they check only the structure.
     /// It is missing below format level 5, where the results of checks are not recorded.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub verify_days: Option<u32>,
-    /// The backups of the cluster's own state.
+    /// The backups of the cluster state.
     pub cluster: Option<BackupStatus>,
-    /// Those of each workload that has data.
+    /// The backups of each workload that has data or images of its own.
     pub workloads: BTreeMap<Name, BackupStatus>,
-    /// The index of the latest log entry that this answer reflects.
+    /// The index of the latest log entry that this response reflects.
     pub as_of: u64,
-    /// In the answer to a change, the index of the change's log entry.
+    /// In the response to a change, the index of that change's log entry.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub entry: Option<u64>,
 }
 
-/// What `backups set` asks for. It has no `Debug`, so that no log can show it.
+/// The request body of `backups set`. It does not implement `Debug`, so that it cannot be logged.
 #[derive(Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 #[allow(missing_debug_implementations, reason = "it holds the key and the credentials")]
 pub struct BackupSet {
     pub location: String,
     pub key: String,
-    /// restic's variables. Without this field, the present ones stay if the location does.
+    /// restic's environment variables. If this is omitted and the location is unchanged, the current variables are
+    /// kept.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub variables: Option<BTreeMap<String, String>>,
-    /// When the nightly backups begin, in minutes after midnight UTC. By default, the present time stays.
+    /// When the nightly backups start, in minutes after midnight UTC. If this is omitted, the current time of day is
+    /// kept.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub minute_of_day: Option<u32>,
-    /// The number of nightly checks that together read all data. By default, the current number stays.
+    /// The number of nightly checks that together read all data. If this is omitted, the current number is kept.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub verify_days: Option<u32>,
 }
 
 impl BackupSet {
-    /// Checks all that needs no storage.
+    /// Validates everything that can be checked without accessing the storage.
     ///
     /// # Errors
-    /// `BACKUP_LOCATION_INVALID`, which quotes no secret.
+    /// `BACKUP_LOCATION_INVALID`. The message never includes a secret.
     pub fn check(&self) -> Result<(), Refusal> {
         location::check(&self.location)?;
         if let Some(variables) = &self.variables {
@@ -92,14 +94,15 @@ impl BackupSet {
         })
     }
 
-    /// Checks that restic may get these variables.
+    /// Checks that these variables may be passed to restic.
     ///
     /// # Errors
-    /// `BACKUP_LOCATION_INVALID`, which quotes no value.
+    /// `BACKUP_LOCATION_INVALID`. The message never includes a value.
     pub fn check_variables(variables: &BTreeMap<String, String>) -> Result<(), Refusal> {
         for (name, value) in variables {
             if !location::VARIABLES.contains(&name.as_str()) {
-                // A secret on a line of its own may end in `=`, and then looks like a name.
+                // Only echo a name that looks like a variable. A secret on its own line may end in `=`, and is then
+                // parsed as a name.
                 let is_name = name.len() <= 64
                     && name.contains('_')
                     && name.bytes().all(|letter| matches!(letter, b'A'..=b'Z' | b'0'..=b'9' | b'_'));
@@ -119,10 +122,10 @@ impl BackupSet {
         Ok(())
     }
 
-    /// Checks that restic and `postroad restore` would both read this key from its file.
+    /// Checks that restic and `postroad restore` would both read this exact key from its file.
     ///
     /// # Errors
-    /// A clause about the key, which never quotes it.
+    /// A clause that describes the problem. It never includes the key.
     pub fn check_key(key: &str) -> Result<(), String> {
         if key.contains('\n') {
             Err("it has more than one line".to_owned())
@@ -140,57 +143,60 @@ impl BackupSet {
     }
 }
 
-/// What `backups run` asks for.
+/// The request body of `backups run`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct BackupRequest {
-    /// By default, every workload with data or images of its own. The cluster's own state always goes along.
+    /// The workload to back up. The default is every workload with data or images of its own. The cluster state is
+    /// always backed up as well.
     pub workload: Option<String>,
-    /// Also deletes what is damaged in the workload's repository. Without a workload, only the cluster's own state is
-    /// backed up and repaired.
+    /// Whether to also delete the damaged data in the workload's repository. Without a workload, only the cluster state
+    /// is backed up and repaired.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub repair: bool,
 }
 
-/// One backup of a workload, as its host has listed it.
+/// One backup of a workload, as listed by its host.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct ListedBackup {
-    /// restic's id.
+    /// restic's snapshot id.
     pub snapshot: String,
     pub taken: WallTime,
     pub bytes: Option<u64>,
     pub files: Option<u64>,
-    /// Whether another cluster wrote it, while this one has backups of its own.
+    /// Whether another cluster wrote this backup. It is set only if this cluster has backups of its own.
     pub is_foreign: bool,
     /// The id of the cluster that wrote it. Release 0.4.0 did not record this.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub cluster: Option<String>,
 }
 
-/// What `workload restore` and `workload data --release` ask for.
+/// The request body of `workload restore` and `workload data --release`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case", deny_unknown_fields)]
 pub enum WorkloadRestoreOrder {
     Begin {
         source: MomentSource,
-        /// A directory on the host of the data. With one, the files are written there, and the workload is left alone.
+        /// A directory on the data host. If set, the files are written there, and the workload is not affected.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         directory: Option<String>,
     },
-    /// The restore that is under way is given up.
+    /// Aborts the restore that is in progress.
     Cancel,
-    /// The hosts delete the held copies with these ids. A held backup among them returns to the normal retention.
+    /// Deletes the held copies with these ids. If the list includes a held backup, normal retention applies to it
+    /// again.
     Release { copies: Vec<String> },
-    /// This listed node is to get the data, in the place of an owner that was declared off and has no new host.
+    /// Chooses the listed node that receives the data, to replace an owner that was declared off and has no new host.
     ChooseHost { node: String },
-    /// This standby replaces an unreachable owner, as in a promotion, and starts on a restore point instead of its copy.
+    /// Replaces an unreachable owner with this standby, as in a promotion, but starts from a restore point instead of
+    /// the standby's copy.
     BeginOnStandby { node: String, source: MomentSource },
-    /// Rolls back without waiting for the images, which a restore may have yet to load. No replica may be running.
+    /// Rolls back without waiting for the images, which a restore may still have to load. No replica may be running.
     UseRevision { revision: u32 },
 }
 
-/// Where the moment of a restore is.
+/// The location of a restore point.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case", deny_unknown_fields)]
 pub enum MomentSource {

@@ -1,4 +1,4 @@
-//! The JSON of the upload of a release.
+//! The JSON types for uploading a release.
 
 use postroad_cluster::id::Name;
 use serde::{Deserialize, Serialize};
@@ -13,14 +13,14 @@ pub struct UploadPart {
 }
 
 impl UploadPart {
-    /// The most bytes of a part. In Base64 they still fit the body of a request.
+    /// The maximum size of a part, chosen so that it still fits in a request body after Base64 encoding.
     pub const BYTES_MAX: u64 = 90 << 10;
 }
 
-/// How far the control nodes are with an archive.
+/// How much of an archive each control node has received.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ArchiveHolders {
-    /// The node that answers is among them.
+    /// This includes the responding node.
     pub controls: Vec<ArchiveHolder>,
 }
 
@@ -29,7 +29,7 @@ pub struct ArchiveHolder {
     pub node: Name,
     pub bytes: u64,
     pub is_whole: bool,
-    /// Why it has not answered.
+    /// The error, if the node did not respond.
     pub error: Option<String>,
 }
 
@@ -37,6 +37,6 @@ pub struct ArchiveHolder {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Held {
     pub bytes: u64,
-    /// Whether that is all of it, and the hash is right.
+    /// Whether the archive is complete and its hash is correct.
     pub is_whole: bool,
 }

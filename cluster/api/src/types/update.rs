@@ -1,4 +1,4 @@
-//! The JSON of requests about updates.
+//! The JSON types for update requests.
 
 use postroad_cluster::archive::Archive;
 use postroad_core::level::Level;
@@ -18,7 +18,7 @@ pub struct UpdateStart {
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct UpdateRetry {
-    /// The names of the nodes to leave out.
+    /// The names of the nodes to skip.
     pub skip: Vec<String>,
     pub force: bool,
 }

@@ -1,4 +1,4 @@
-//! How the backups of a workload, or those of the cluster's own state, have gone.
+//! The status of the backups of a workload or of the cluster state.
 
 use std::time::Duration;
 
@@ -12,60 +12,60 @@ use serde::{Deserialize, Serialize};
 use super::{StrayLinkStatus, restore::Moment};
 use crate::format;
 
-/// Where all backups go, and how those of the cluster's own state have gone.
+/// The settings for all backups, and the status of the backups of the cluster state.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct ClusterBackups {
     pub location: String,
-    /// When the nightly backups begin, as `HH:MM` in UTC.
+    /// When the nightly backups start, as `HH:MM` in UTC.
     pub at: String,
     /// The number of nightly checks that together read all data. Zero means that they check only the structure.
     pub verify_days: u32,
     pub cluster: BackupStatus,
 }
 
-/// The backups to one repository.
+/// The status of the backups to one repository.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct BackupStatus {
     pub last: Option<LastBackupStatus>,
-    /// Set if the latest try has failed.
+    /// Set if the latest attempt failed.
     pub failure: Option<BackupFailureStatus>,
-    /// The backup that is under way. Those of the cluster's own state take seconds, and never show here.
+    /// The backup that is in progress. Backups of the cluster state take only seconds, and never appear here.
     pub running: Option<RunningBackupStatus>,
-    /// Whether a backup was asked for and has not ended yet.
+    /// Whether a backup was requested and has not finished yet.
     pub is_requested: bool,
-    /// Whether there has been no backup for 36 hours.
+    /// Whether there has been no backup for 36 hours, or the last one is dated in the future.
     pub is_stale: bool,
-    /// When the next one is due. Nothing while one runs.
+    /// When the next backup is due. `None` while one is running.
     pub next: Option<WallTime>,
-    /// Why none can begin now, as a sentence without a full stop.
+    /// Why no backup can start now, as a sentence without a final period.
     pub obstacle: Option<String>,
-    /// The node that lists, begins and restores the backups of a workload.
+    /// The node that lists, starts and restores a workload's backups.
     pub host: Option<String>,
     /// When `restic check` last passed.
     pub verified: Option<WallTime>,
     /// Why the check after the last backup could not run.
     pub verification_skipped: Option<String>,
-    /// What a check found. It stays until a check passes.
+    /// The damage that a check found. It is cleared when a check passes.
     pub damage: Option<DamageStatus>,
-    /// The last backup before a loss of data. Later ones are missing that data.
+    /// The last backup before a data loss. Later backups are missing that data.
     pub held: Option<HeldBackupStatus>,
-    /// Some of the symbolic links in the last backup whose targets it does not have.
+    /// A sample of the symbolic links in the last backup whose targets are not in that backup.
     pub stray_links: Vec<StrayLinkStatus>,
 }
 
-/// A backup that retention keeps until it is released, or until a later one has the data again.
+/// A backup that retention keeps until it is released, or until a later backup contains the data again.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct HeldBackupStatus {
-    /// restic's id.
+    /// restic's snapshot id.
     pub snapshot: String,
     pub taken: WallTime,
     pub age_seconds: u64,
-    /// When the loss was found.
+    /// When the loss was detected.
     pub since: WallTime,
-    /// What was lost, as a sentence without a full stop.
+    /// What was lost, as a sentence without a final period.
     pub reason: String,
 }
 
@@ -77,7 +77,7 @@ pub struct DamageStatus {
     pub reason: String,
     /// restic's ids of the snapshots that cannot be restored.
     pub incomplete: Vec<String>,
-    /// The pack files whose content is wrong.
+    /// The pack files with corrupt contents.
     pub corrupt_packs: Vec<String>,
     /// Whether the snapshots that `incomplete` does not list can be restored.
     pub is_located: bool,
@@ -86,20 +86,20 @@ pub struct DamageStatus {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct LastBackupStatus {
-    /// restic's id.
+    /// restic's snapshot id.
     pub snapshot: String,
-    /// The moment that it shows.
+    /// The point in time that the backup represents.
     pub taken: WallTime,
     pub age_seconds: u64,
     pub bytes: u64,
-    /// By how much the repository has grown.
+    /// The number of bytes by which the repository grew.
     pub added_bytes: u64,
-    /// The node that has run restic.
+    /// The node that ran restic.
     pub node: String,
     pub took_seconds: u64,
-    /// What went wrong without spoiling it.
+    /// A problem that did not affect the backup itself.
     pub warning: Option<String>,
-    /// Whether a clock was ahead when it was made, so that its age is unknown.
+    /// Whether a clock was ahead when the backup was made, so that its age is unknown.
     pub is_future_dated: bool,
 }
 
@@ -107,7 +107,7 @@ pub struct LastBackupStatus {
 #[serde(default)]
 pub struct BackupFailureStatus {
     pub cause: BackupFault,
-    /// The node's own words.
+    /// The error message from the node.
     pub reason: String,
     pub node: String,
     pub ended: WallTime,
@@ -119,11 +119,11 @@ pub struct RunningBackupStatus {
     /// The node that has to act next.
     pub node: String,
     pub began: WallTime,
-    /// What it waits for, as a sentence without a full stop.
+    /// What the backup is waiting for, as a sentence without a final period.
     pub waits_for: String,
 }
 
-/// Why a backup has failed.
+/// The cause of a failed backup.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum BackupFault {
@@ -136,7 +136,7 @@ pub enum BackupFault {
     Full,
     Data,
     Other,
-    /// One of a later release.
+    /// A cause that was added in a later release.
     #[default]
     Unknown,
 }
@@ -158,7 +158,7 @@ impl From<BackupCause> for BackupFault {
 }
 
 impl LastBackupStatus {
-    /// Its age, for people.
+    /// The backup's age, formatted for display.
     #[must_use]
     pub fn age(&self) -> String {
         format::duration(Duration::from_secs(self.age_seconds.max(1)))
@@ -173,14 +173,14 @@ impl BackupStatus {
         incomplete.any(|damaged| is_same_snapshot(damaged, snapshot))
     }
 
-    /// The one next step for the failure and the damage together, or `None` if there is neither.
+    /// A single recommended next step that covers both the failure and the damage, or `None` if there is neither.
     #[doc(hidden)]
     #[must_use]
     pub fn remedy(&self, workload: Option<&Name>) -> Option<String> {
         let Some(failure) = &self.failure else { return Some(self.damage.as_ref()?.remedy(workload, false)) };
         Some(match &self.damage {
             Some(damage) if damage.needs_repair(true) => failure.remedy_with("repair", workload),
-            // A backup that the check found incomplete fails with this cause, and leaves nothing to fix first.
+            // A backup that the check found incomplete fails with this cause, so there is nothing else to fix first.
             Some(damage) if failure.cause == BackupFault::Other => damage.remedy(workload, true),
             Some(_) | None => failure.remedy(workload),
         })
@@ -199,7 +199,7 @@ impl BackupStatus {
 }
 
 impl HeldBackupStatus {
-    /// What `workload restore --at` takes.
+    /// The id to pass to `workload restore --at`.
     #[must_use]
     pub fn id(&self) -> String {
         Moment::id_of_backup(&self.snapshot)
@@ -227,7 +227,7 @@ impl HeldBackupStatus {
 }
 
 impl DamageStatus {
-    /// The effect and its cause. `subject` is `the cluster` or `workload NAME`.
+    /// Describes the effect and its cause. `subject` is `the cluster` or `workload NAME`.
     #[must_use]
     pub fn summary(&self, subject: &str) -> String {
         let effect = if !self.is_located {
@@ -240,7 +240,7 @@ impl DamageStatus {
         format!("{effect}. restic check reported: {}", self.reason)
     }
 
-    /// What to do. A plain backup comes first where it may help, because it deletes nothing.
+    /// The recommended next step. An ordinary backup is preferred if it may help, because it deletes nothing.
     #[must_use]
     pub fn remedy(&self, workload: Option<&Name>, has_last_try_failed: bool) -> String {
         let name = workload.map(|name| format!(" {name}")).unwrap_or_default();
@@ -257,13 +257,13 @@ impl DamageStatus {
 }
 
 impl BackupFailureStatus {
-    /// What to do. Without a workload, the backup was that of the cluster's own state.
+    /// The recommended next step. `workload` is `None` for a backup of the cluster state.
     #[must_use]
     pub fn remedy(&self, workload: Option<&Name>) -> String {
         self.remedy_with("run", workload)
     }
 
-    /// `verb` is the verb of `postroad backups` that tries again.
+    /// Like [`Self::remedy`]. `verb` is the `postroad backups` subcommand to retry with.
     fn remedy_with(&self, verb: &str, workload: Option<&Name>) -> String {
         let node = &self.node;
         let again = match workload {

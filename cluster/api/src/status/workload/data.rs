@@ -1,4 +1,5 @@
-//! The data of a workload that may run on several nodes: who has it, how old the copy is, and what is being done.
+//! The status of the data of a workload that may run on several nodes: its owner, the age of its copy, and any
+//! operation in progress.
 
 use std::time::Duration;
 
@@ -11,46 +12,47 @@ use crate::format;
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct DataStatus {
-    /// The node that has the data, and is the only one to run a replica.
+    /// The node that holds the data, which is the only node that runs a replica.
     pub owner: String,
-    /// It grows with each change of owner.
+    /// The ownership term, which increases with each change of owner.
     pub term: u64,
-    /// The node that gets copies, and would be promoted.
+    /// The node that receives copies and would be promoted.
     pub standby: Option<String>,
     /// A node that replaces the standby once it has a copy.
     pub next_standby: Option<String>,
-    /// The standby's copy. Nothing if it has none, or if no reachable node knows of one.
+    /// The standby's copy. `None` if it has none, or if no reachable node knows of one.
     pub copy: Option<CopyStatus>,
-    /// Whether the standby has been without a new copy for three intervals, or its first one is refused.
+    /// Whether the standby has received no new copy for three intervals, or its first copy is being rejected.
     pub is_stale: bool,
-    /// The mounts and directories that the standby's copy lacks, because they were added after it.
+    /// The mounts and directories that are missing from the standby's copy, because they were added after it was taken.
     pub uncopied: Vec<String>,
-    /// Some of the symbolic links in the data whose targets are in no copy.
+    /// A sample of the symbolic links in the data whose targets are not in any copy.
     pub stray_links: Vec<StrayLinkStatus>,
-    /// Why the standby could not start the program, apart from its obstacle as a candidate.
+    /// Why the standby could not start the program, in addition to any obstacle that it has as a candidate.
     pub start_obstacle: Option<String>,
-    /// The copy that is under way.
+    /// The copy that is in progress.
     pub sending: Option<SendingStatus>,
-    /// The move or promotion that is under way.
+    /// The move or promotion that is in progress.
     pub change: Option<ChangeStatus>,
-    /// How the latest move or promotion has ended.
+    /// The outcome of the latest move or promotion.
     pub outcome: Option<OutcomeStatus>,
-    /// The former owners whose data stays until it is discarded.
+    /// The former owners, whose data is kept until it is discarded.
     pub replaced: Vec<ReplacedStatus>,
-    /// The nodes that are to delete their data, and have not done so yet.
+    /// The nodes that have been told to delete their data and have not done so yet.
     pub discarding: Vec<String>,
-    /// What has last failed on each host.
+    /// The most recent error on each host.
     pub troubles: Vec<TroubleStatus>,
-    /// Whether the owner's trouble is that its disk was set back. Its replica may run on those older files.
+    /// Whether the owner's error is that its disk was rolled back. Its replica may be running on those older files.
     pub is_set_back: bool,
-    /// The listed nodes, and the others named here, that do not report.
+    /// The nodes that are not reporting, among the workload's listed nodes and the other nodes in this status.
     pub unreachable: Vec<String>,
-    /// Whether nothing starts, since the control plane was restored and the hosts may know a later owner.
+    /// Whether the workload cannot start, because the control plane was restored and the hosts may know of a later
+    /// owner.
     pub is_doubted: bool,
-    /// The settings in force, with their defaults.
+    /// The effective settings, with defaults applied.
     pub copy_every_seconds: u64,
     pub max_pause_ms: u64,
-    /// Both of these, or neither: they allow an automatic promotion.
+    /// Either both or neither of these two fields are set. Together they enable automatic promotion.
     pub promote_after_seconds: Option<u32>,
     pub max_loss_seconds: Option<u32>,
 }
@@ -59,17 +61,17 @@ pub struct DataStatus {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct CopyStatus {
-    /// With `counter`, its generation. Later copies have greater ones.
+    /// `term` and `counter` together form the copy's generation, which is greater for later copies.
     pub term: u64,
     pub counter: u64,
-    /// Its moment, by the answering node's clock. A promotion loses what was written later.
+    /// When the copy was taken, by the responding node's clock. A promotion loses anything written after this time.
     pub taken: WallTime,
     pub age_seconds: u64,
     pub files: u64,
     pub bytes: u64,
-    /// How much of it had to be sent.
+    /// The number of bytes that had to be sent.
     pub sent_bytes: u64,
-    /// For how long it has paused the replica.
+    /// How long the replica was paused for this copy.
     pub pause_ms: u32,
     /// How many files differed unexpectedly when both hosts last hashed everything.
     pub differences: u64,
@@ -80,25 +82,25 @@ pub struct CopyStatus {
 #[serde(default)]
 pub struct SendingStatus {
     pub to: String,
-    /// How much the owner has to read, and how much of that it has read.
+    /// The number of bytes that the owner has to read, and the number that it has read so far.
     pub total_bytes: u64,
     pub read_bytes: u64,
     /// Only blocks that differ are sent.
     pub sent_bytes: u64,
 }
 
-/// A move or a promotion that is under way.
+/// A move or a promotion that is in progress.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct ChangeStatus {
-    /// The index of the log entry that began it.
+    /// The index of the log entry that started it.
     pub id: u64,
     pub cause: DataCause,
     pub step: DataStep,
-    /// The node that is to become the owner.
+    /// The node that will become the owner.
     pub to: String,
     pub began: WallTime,
-    /// What it waits for, as a sentence without a full stop.
+    /// What the change is waiting for, as a sentence without a final period.
     pub waits_for: String,
 }
 
@@ -106,15 +108,15 @@ pub struct ChangeStatus {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct OutcomeStatus {
-    /// The index of the log entry that began it.
+    /// The index of the log entry that started it.
     pub id: u64,
     pub cause: DataCause,
-    /// The last step that it has reached.
+    /// The last step that it reached.
     pub step: DataStep,
     pub to: String,
     pub began: WallTime,
     pub ended: WallTime,
-    /// Why the owner has stayed the same; nothing if `to` has become the owner.
+    /// Why the owner did not change, or `None` if `to` became the owner.
     pub failure: Option<String>,
 }
 
@@ -131,11 +133,11 @@ pub struct ReplacedStatus {
 pub struct TroubleStatus {
     pub node: String,
     pub kind: DataFault,
-    /// The host's own words.
+    /// The error message from the host.
     pub reason: String,
 }
 
-/// Why the owner changes.
+/// The reason for a change of owner.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum DataCause {
@@ -143,7 +145,7 @@ pub enum DataCause {
     Drain,
     Promotion,
     AutomaticPromotion,
-    /// One of a later release.
+    /// A cause that was added in a later release.
     #[default]
     Unknown,
 }
@@ -151,15 +153,15 @@ pub enum DataCause {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum DataStep {
-    /// A move: the owner sends while the replica runs.
+    /// During a move, the owner sends the data while the replica is running.
     Copying,
-    /// A move: the owner stops the replica, and sends the rest.
+    /// During a move, the owner stops the replica and sends the remaining changes.
     Stopping,
-    /// A promotion: the old owner's lease runs out.
+    /// During a promotion, the cluster waits for the old owner's lease to expire.
     Closing,
-    /// A promotion: the new owner records that it refuses the old one.
+    /// During a promotion, the new owner records that it rejects the old owner.
     Fencing,
-    /// One of a later release.
+    /// A step that was added in a later release.
     #[default]
     Unknown,
 }
@@ -169,23 +171,23 @@ pub enum DataStep {
 pub enum DataFault {
     /// The host's data is missing or was replaced.
     Lost,
-    /// The receiving host has other files at that place.
+    /// The receiving host has unrelated files at that path.
     Occupied,
-    /// The host knows a later owner than the cluster does.
+    /// The host knows of a later owner than the cluster does.
     Superseded,
-    /// The data cannot be copied soundly, or not to that host.
+    /// The data cannot be copied correctly, either at all or to that host.
     Unsound,
     NoRoom,
     PauseTooShort,
-    /// Another try may succeed.
+    /// A transient failure. A retry may succeed.
     Failed,
-    /// One of a later release.
+    /// A fault that was added in a later release.
     #[default]
     Unknown,
 }
 
 impl DataCause {
-    /// The name that people read.
+    /// The display name.
     #[must_use]
     pub const fn as_str(self) -> &'static str {
         match self {
@@ -199,7 +201,7 @@ impl DataCause {
 }
 
 impl CopyStatus {
-    /// Its age, for people.
+    /// The copy's age, formatted for display.
     #[must_use]
     pub fn age(&self) -> String {
         format::duration(Duration::from_secs(self.age_seconds.max(1)))
@@ -207,7 +209,7 @@ impl CopyStatus {
 }
 
 impl SendingStatus {
-    /// How far it has come, for people.
+    /// The progress, formatted for display.
     #[must_use]
     pub fn progress(&self) -> String {
         let [read, total, sent] = [self.read_bytes, self.total_bytes, self.sent_bytes].map(format::bytes);
@@ -216,7 +218,7 @@ impl SendingStatus {
 }
 
 impl ChangeStatus {
-    /// What is under way and what it waits for, as a sentence without a full stop.
+    /// Describes the change and what it is waiting for, as a sentence without a final period.
     #[must_use]
     pub fn summary(&self) -> String {
         match self.cause {
@@ -231,7 +233,7 @@ impl ChangeStatus {
 }
 
 impl OutcomeStatus {
-    /// How it has ended, as a sentence without a full stop.
+    /// Describes the outcome, as a sentence without a final period.
     #[must_use]
     pub fn summary(&self) -> String {
         let cause = self.cause.as_str();
@@ -254,13 +256,14 @@ impl DataStatus {
         self.troubles.iter().find(|trouble| trouble.node == node)
     }
 
-    /// Why the owner's data counts as lost. It sends nothing then, and starts nothing unless it was only set back.
+    /// Why the owner's data is considered lost. The owner then sends no copies, and starts no replica unless its disk
+    /// was only rolled back.
     #[must_use]
     pub fn loss(&self) -> Option<&TroubleStatus> {
         self.trouble_of(&self.owner).filter(|trouble| matches!(trouble.kind, DataFault::Lost | DataFault::Superseded))
     }
 
-    /// What the standby has, as a sentence without a full stop.
+    /// Describes the standby's copy, as a sentence without a final period.
     #[must_use]
     pub fn copy_summary(&self) -> String {
         let Some(standby) = &self.standby else { return "it has no standby".to_owned() };
@@ -272,7 +275,7 @@ impl DataStatus {
         }
     }
 
-    /// The standby, if it answers and has a copy.
+    /// The standby, if it is reachable and has a copy.
     #[must_use]
     pub fn promotable(&self) -> Option<&str> {
         self.standby.as_deref().filter(|standby| self.copy.is_some() && !self.is_unreachable(standby))

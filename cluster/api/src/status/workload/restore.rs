@@ -1,4 +1,4 @@
-//! The moments to which a workload's data can return, and the restores that do that.
+//! The restore points of a workload's data, and the status of its restores.
 
 use std::time::Duration;
 
@@ -7,26 +7,26 @@ use serde::{Deserialize, Serialize};
 
 use crate::format;
 
-/// The data as it was at one time: a copy on a host, or a backup.
+/// A restore point: the data at one point in time, stored as a copy on a host or as a backup.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Moment {
-    /// What `workload restore --at` takes for exactly this moment.
+    /// The value for `workload restore --at` that selects exactly this restore point.
     pub id: String,
-    /// For a copy, this is by its host's clock.
+    /// When the restore point was taken. For a copy, this is by its host's clock.
     pub taken: WallTime,
     pub age_seconds: u64,
     pub kind: MomentKind,
     /// The host of a copy.
     pub node: Option<String>,
-    /// restic's whole id of a backup.
+    /// The full restic snapshot id of a backup.
     pub snapshot: Option<String>,
     pub bytes: Option<u64>,
     pub files: Option<u64>,
     /// Whether a check found that this backup cannot be restored.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub is_damaged: bool,
-    /// Whether another cluster wrote this backup, so that it is restored only by its id.
+    /// Whether another cluster wrote this backup, in which case it can only be restored by its id.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub is_foreign: bool,
     /// Whether the standby reports that it could not keep this held copy if it became the owner now.
@@ -39,7 +39,7 @@ pub struct Moment {
     /// The revision that wrote its data, according to the cluster's state.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub revision: Option<u32>,
-    /// The images of that revision, if the workload can still return to it.
+    /// The images of that revision, if the workload can still roll back to it.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub images: Vec<String>,
 }
@@ -47,40 +47,40 @@ pub struct Moment {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum MomentKind {
-    /// The standby's present copy, which the next one replaces.
+    /// The standby's current copy, which the next copy replaces.
     NewestCopy,
     EarlierCopy,
-    /// Held, because the next copy has deleted most of the data.
+    /// Held because the next copy deleted most of the data.
     BeforeDeletion,
-    /// Held, because the operator has accepted an owner whose disk was set back.
+    /// Held because the operator accepted an owner whose disk was rolled back.
     BeforeSetBack,
-    /// Held, because a restore has replaced these files.
+    /// Held because a restore replaced these files.
     BeforeRestore,
     Backup,
-    /// One of a later release.
+    /// A kind that was added in a later release.
     #[default]
     Unknown,
 }
 
-/// A restore that is under way.
+/// A restore that is in progress.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct RestoreStatus {
-    /// The index of the log entry that began it.
+    /// The index of the log entry that started it.
     pub id: u64,
-    /// The id of its moment.
+    /// The id of the restore point.
     pub moment: String,
     pub taken: WallTime,
     /// The host of the data.
     pub node: String,
-    /// Where the files go, if they do not replace the workload's own.
+    /// The directory that the files are written to, if they do not replace the workload's own files.
     pub directory: Option<String>,
     pub began: WallTime,
     /// Whether no replica may run, so that the files can be written.
     pub is_writing: bool,
     /// Whether the workload has no data, so that only the images of a backup are loaded.
     pub has_only_images: bool,
-    /// What it waits for, as a sentence without a full stop.
+    /// What the restore is waiting for, as a sentence without a final period.
     pub waits_for: String,
 }
 
@@ -88,37 +88,38 @@ pub struct RestoreStatus {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct RestoreOutcomeStatus {
-    /// The index of the log entry that began it.
+    /// The index of the log entry that started it.
     pub id: u64,
-    /// The id of its moment.
+    /// The id of the restore point.
     pub moment: String,
     pub taken: WallTime,
     pub node: String,
     pub directory: Option<String>,
     pub began: WallTime,
     pub ended: WallTime,
-    /// Whether it had come so far that no replica could run.
+    /// Whether the restore reached the writing phase, during which no replica may run.
     pub was_writing: bool,
-    /// Whether the workload had no data, so that only the images of a backup were to be loaded.
+    /// Whether the workload had no data, so that the restore only had to load the images of a backup.
     pub has_only_images: bool,
-    /// Why it was given up; nothing if it has succeeded.
+    /// Why the restore was aborted, or `None` if it succeeded.
     pub failure: Option<String>,
-    /// The volumes and directories that the moment lacks, and that were left as they are.
+    /// The volumes and directories that were left unchanged because the restore point does not contain them.
     pub untouched: Vec<String>,
 }
 
-/// A host that has yet to undo an interrupted restore, or that fails to delete what is no longer needed.
+/// A host that still has to roll back an interrupted restore, or that is failing to delete files that are no longer
+/// needed.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct CleanupStatus {
     pub node: String,
-    /// Whether its files are a mix of two moments, so that nothing starts there.
+    /// Whether the host has a mix of old and restored files, so that no replica starts there.
     pub is_half_restored: bool,
-    /// Why its last try has failed, in the host's own words.
+    /// The host's error message from its last attempt.
     pub failure: Option<String>,
 }
 
-/// A copy that a host removed before its time.
+/// A copy that a host dropped early.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[doc(hidden)]
 pub struct DroppedCopy {
@@ -139,7 +140,7 @@ pub enum DropCause {
     /// The copy was held, and the files that it depended on changed.
     Incomplete,
     TooManyHeld,
-    /// One of a later release.
+    /// A cause that was added in a later release.
     #[serde(other)]
     Unknown,
 }
@@ -160,7 +161,7 @@ impl MomentKind {
         matches!(self, Self::BeforeDeletion | Self::BeforeSetBack | Self::BeforeRestore)
     }
 
-    /// The name that people read.
+    /// The display name.
     #[must_use]
     pub const fn as_str(self) -> &'static str {
         match self {
@@ -176,19 +177,19 @@ impl MomentKind {
 }
 
 impl Moment {
-    /// The id of a backup: the digits that restic shows for its snapshot.
+    /// The id of a backup, which is restic's short snapshot id.
     #[must_use]
     pub fn id_of_backup(snapshot: &str) -> String {
         snapshot.chars().take(8).collect()
     }
 
-    /// Its age, for people.
+    /// The restore point's age, formatted for display.
     #[must_use]
     pub fn age(&self) -> String {
         format::duration(Duration::from_secs(self.age_seconds.max(1)))
     }
 
-    /// What and where it is, such as `earlier copy on par-1`.
+    /// Describes the kind and location of the restore point, such as `earlier copy on par-1`.
     #[must_use]
     pub fn summary(&self) -> String {
         match &self.node {
@@ -201,7 +202,7 @@ impl Moment {
 }
 
 impl RestoreStatus {
-    /// What is under way and what it waits for, as a sentence without a full stop.
+    /// Describes the restore and what it is waiting for, as a sentence without a final period.
     #[must_use]
     pub fn summary(&self) -> String {
         let Self { moment, waits_for, .. } = self;
@@ -214,7 +215,7 @@ impl RestoreStatus {
 }
 
 impl RestoreOutcomeStatus {
-    /// How it has ended, as a sentence without a full stop.
+    /// Describes the outcome, as a sentence without a final period.
     #[must_use]
     pub fn summary(&self) -> String {
         let Self { moment, node, .. } = self;

@@ -1,4 +1,4 @@
-//! Sentences that say why a restore keeps a workload from running, and when a restore is the way back.
+//! Messages that explain why a restore keeps a workload from running, and that recommend a restore when it would help.
 
 use postroad_cluster::refusal::{Refusal, code};
 use postroad_core::time::WallTime;
@@ -9,8 +9,8 @@ use super::{
 };
 
 impl WorkloadStatus {
-    /// Whether its replica is missing only because a restore has stopped it. That is no outage, unless the host falls
-    /// silent or the start fails.
+    /// Whether the replica is missing only because a restore stopped it. This does not count as an outage, unless the
+    /// host becomes unreachable or the replica fails to start.
     #[doc(hidden)]
     #[must_use]
     pub fn is_paused_by_restore(&self, now: WallTime) -> bool {
@@ -28,14 +28,14 @@ impl WorkloadStatus {
             && self.last_failure().is_none_or(|at| at < last.ended)
     }
 
-    /// The host whose files an interrupted restore has left as a mix of two moments.
+    /// The host on which an interrupted restore left a mix of old and restored files.
     #[doc(hidden)]
     #[must_use]
     pub fn half_restored(&self) -> Option<&CleanupStatus> {
         self.cleanups.iter().find(|cleanup| cleanup.is_half_restored)
     }
 
-    /// The copies that stay until the operator releases them, the newest first.
+    /// The copies that are held until the operator releases them, newest first.
     #[doc(hidden)]
     pub fn held_copies(&self) -> impl Iterator<Item = &Moment> {
         self.kept_copies.iter().filter(|copy| copy.kind.is_held())
@@ -57,10 +57,10 @@ impl WorkloadStatus {
         data.standby.as_deref().filter(|standby| !data.is_unreachable(standby))
     }
 
-    /// Refuses a restore that the host of its data could not carry out.
+    /// Rejects a restore that the data's host could not perform.
     ///
     /// # Errors
-    /// `DATA_OWNER_UNCERTAIN`, with a way on.
+    /// `DATA_OWNER_UNCERTAIN`, with a hint on how to proceed.
     #[doc(hidden)]
     pub fn check_host_for_restore(&self, host: &str) -> Result<(), Refusal> {
         let name = &self.name;
@@ -69,7 +69,8 @@ impl WorkloadStatus {
             let message = format!("{host} {part} of {name} and {why}, so nothing can be restored there");
             Err(Refusal::new(code::DATA_OWNER_UNCERTAIN, message, hint))
         };
-        // An owner that was removed from the cluster is none of its hosts any more, and still unreachable.
+        // An owner that was removed from the cluster is no longer one of the workload's hosts, but is still
+        // unreachable.
         let is_gone = self.data.as_ref().is_some_and(|data| data.is_unreachable(host));
         if is_gone || self.silent_hosts.iter().any(|silent| silent == host) {
             let instead = if !self.has_data {
@@ -89,7 +90,7 @@ impl WorkloadStatus {
         Ok(())
     }
 
-    /// Why a restore keeps it from running, if one does.
+    /// Why a restore is keeping the workload from running, if one is.
     pub(super) fn why_restoring(&self) -> Option<String> {
         if !self.is_wanted() {
             return None;
@@ -114,7 +115,7 @@ impl WorkloadStatus {
         })
     }
 
-    /// The reason for the time between a restore's end and the first healthy replica.
+    /// The reason to show between the end of a restore and the first healthy replica.
     pub(super) fn why_starting_after_restore(&self, now: WallTime) -> Option<String> {
         let last = self.last_restore.as_ref()?;
         if !self.is_paused_by_restore(now) {
@@ -123,7 +124,7 @@ impl WorkloadStatus {
         Some(format!("it is starting on {}; {}", last.node, last.summary()))
     }
 
-    /// Why the standby takes no copy for now, if a backup or a restore is the cause.
+    /// Why the standby is not receiving copies, if a backup or a restore is the cause.
     pub(super) fn why_copies_wait(&self, standby: &str) -> Option<String> {
         if self.restore.is_some() {
             return Some("copies wait while its data is being restored".to_owned());
@@ -135,8 +136,8 @@ impl WorkloadStatus {
         Some(format!("copies wait while {standby} backs up the one that it has"))
     }
 
-    /// What follows other advice on lost data, if a moment may exist. A new cluster knows of no backup, although its
-    /// location may have some.
+    /// The text to append to other advice on lost data, if a restore point may exist. A new cluster knows of no
+    /// backups, although its location may contain some.
     pub(super) fn restore_advice(&self) -> String {
         if self.kept_copies.is_empty() && self.backup.is_none() {
             return String::new();
@@ -144,7 +145,8 @@ impl WorkloadStatus {
         format!("; or return to a copy or a backup: postroad workload restore {}", self.name)
     }
 
-    /// What the standby has found of an owner whose disk was set back, and the two ways to go on.
+    /// The message and hint for an owner whose disk the standby found to be rolled back. The hint offers the two ways
+    /// to continue.
     pub(super) fn set_back(&self) -> Option<(String, String)> {
         let data = self.data.as_ref().filter(|data| data.is_set_back)?;
         let name = &self.name;
@@ -167,7 +169,7 @@ mod tests {
 
     const NOW: WallTime = WallTime(1_000_000);
 
-    /// A workload without a replica, whose data is on the node a.
+    /// A workload without a replica, whose data is on node `a`.
     fn workload(more: &Value) -> WorkloadStatus {
         let mut status = json!({
             "name": "shop", "state": "down", "copies": [], "wanted": 1, "failover": "calm", "has_data": true,
