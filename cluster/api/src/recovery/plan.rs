@@ -45,16 +45,14 @@ pub fn describe(status: &WorkloadStatus, lost: &LostHosts, now: WallTime) -> Vec
         }];
     };
 
+    let used = describe_point(point);
     let revision = describe_revision(&points, point, lost);
     let mut sentences = vec![match unreported {
         Some(standby) => format!(
-            "{name} will continue from the newest good copy on {standby}, with the revision that wrote it, and lose \
-             everything written since. If that copy is missing or older, it will run {revision} with the {}.",
-            describe_point(point)
+            "{name} will use the newest good copy on {standby} and the revision that wrote it, and lose everything \
+             written since. If that copy is missing or older, it will use the {used}. It will then run {revision}."
         ),
-        None => {
-            format!("{name} will run {revision} with the {}. Everything written since is lost.", describe_point(point))
-        }
+        None => format!("{name} will use the {used}, and lose everything written since. It will run {revision}."),
     }];
     if let Some(objection) = points.objection(point) {
         sentences.push(format!("{name} has no better restore point, although this one {}.", objection.as_str()));
@@ -83,10 +81,10 @@ fn describe_images(situation: Situation<'_>) -> Option<String> {
     let points = situation.points();
     let point = points.choose(&Selector::NewestGood).ok().filter(|_| is_affected || status.candidates.is_empty())?;
     Some(format!(
-        "If no surviving host has its images, {} will run {} with the images in the {}.",
+        "If no surviving host has its images, {} will load them from the {}. It will then run {}.",
         status.name,
-        describe_revision(&points, point, lost),
-        describe_point(point)
+        describe_point(point),
+        describe_revision(&points, point, lost)
     ))
 }
 
@@ -99,9 +97,9 @@ fn describe_revision(points: &RestorePoints<'_>, point: &Moment, lost: &LostHost
     let current = points.status.revision.unwrap_or(1);
     match points.rollback_target(point) {
         Some(target) if lost.supports_takeover() => {
-            format!("revision {target}, which wrote that data, instead of revision {current},")
+            format!("revision {target}, which was current then, instead of revision {current}")
         }
-        Some(target) => format!("revision {current}, or revision {target} if the newer images are lost,"),
+        Some(target) => format!("revision {current}, or revision {target} if the newer images are lost"),
         None => format!("revision {current}"),
     }
 }
@@ -140,8 +138,8 @@ mod tests {
             "backup": { "last": { "snapshot": "0123abcd", "taken": 10_000, "bytes": 9 } },
         }));
         let expected = [
-            "shop will run revision 1, which wrote that data, instead of revision 3, with the backup (0123abcd, taken \
-             30 s ago, 9 B). Everything written since is lost.",
+            "shop will use the backup (0123abcd, taken 30 s ago, 9 B), and lose everything written since. It will run \
+             revision 1, which was current then, instead of revision 3.",
             "shop also has the newest copy on b (newest-copy, taken 1 s ago).",
         ];
         assert_eq!(describe(&status, &lost, WallTime(40_000)), expected);
