@@ -112,7 +112,10 @@ impl LostHosts {
 
     /// Whether every node that may run the workload is lost, and none gets a new host.
     fn leaves_no_node(&self, status: &WorkloadStatus) -> bool {
-        !status.candidates.is_empty() && status.candidates.iter().all(|candidate| self.is_unreplaced(&candidate.node))
+        // While there are too few relays for a lease, only the owner is a candidate.
+        let others = status.data.iter().flat_map(|data| data.standby.iter().chain(&data.unreachable));
+        let mut nodes = status.candidates.iter().map(|candidate| &candidate.node).chain(others);
+        !status.candidates.is_empty() && nodes.all(|node| self.is_unreplaced(node))
     }
 
     /// Whether the cluster can switch revisions without starting the current one, and restore on a standby.

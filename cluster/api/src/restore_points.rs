@@ -15,6 +15,7 @@ use crate::{
     status::workload::{
         WorkloadStatus,
         restore::{Moment, MomentKind},
+        restore_history::RevisionSummary,
     },
     types::backups::ListedBackup,
 };
@@ -118,11 +119,12 @@ impl<'a> RestorePoints<'a> {
         let Some(backups) = &status.backup else { return };
         let history = status.restore_history.as_deref();
         let recorded = history.map_or(&[][..], |history| &history.backups);
-        let last = backups.last.as_ref().map(|last| (&last.snapshot, last.taken, Some(last.bytes)));
-        let held = backups.held.as_ref().map(|held| (&held.snapshot, held.taken, None));
+        let last = backups.last.as_ref().map(|last| (&last.snapshot, last.taken));
+        let held = backups.held.as_ref().map(|held| (&held.snapshot, held.taken));
         let intact = recorded.iter().rfind(|backup| !backups.is_damaged(&backup.id));
-        let intact = intact.map(|backup| (&backup.id, backup.taken, Some(backup.bytes)));
-        for (snapshot, taken, bytes) in [last, held, intact].into_iter().flatten() {
+        for (snapshot, taken) in [last, held, intact.map(|backup| (&backup.id, backup.taken))].into_iter().flatten() {
+            let bytes =
+                recorded.iter().find(|backup| is_same_snapshot(&backup.id, snapshot)).map(|backup| backup.bytes);
             if self.all.iter().all(|point| !is_same_snapshot(&point.id, snapshot)) {
                 let cluster = history.map(|history| history.cluster.clone());
                 let snapshot = snapshot.clone();
@@ -156,7 +158,8 @@ impl<'a> RestorePoints<'a> {
     fn insert(&mut self, mut point: Moment) {
         if let Some(history) = &self.status.restore_history {
             point.revision = history.revision_of(&point);
-            point.images = point.revision.and_then(|revision| history.images_of(revision)).unwrap_or_default().to_vec();
+            let revision = point.revision.and_then(|number| history.revision(number));
+            point.images = revision.map(|revision| revision.images.clone()).unwrap_or_default();
         }
         self.all.push(point);
         self.all.stable_sort_by_key(|point| (Reverse(point.taken), point.kind == MomentKind::Backup));
@@ -201,13 +204,16 @@ impl<'a> RestorePoints<'a> {
         }
     }
 
-    /// The revision that wrote a restore point, if its images differ from the current ones and a rollback to it is
-    /// possible. A revision that differs only in its settings is not returned to, so that new secrets stay in use.
+    /// The revision to return to for a restore point: the one that wrote it, or its predecessor if that was never proven.
+    /// It is `None` if the current revision has the same images and volumes, and so fits the data too.
     #[must_use]
     pub fn rollback_target(&self, point: &Moment) -> Option<u32> {
         let history = self.status.restore_history.as_ref()?;
-        let revision = point.revision?;
-        (history.images_of(revision)? != history.images_of(self.status.revision?)?).then_some(revision)
+        let current = history.revision(self.status.revision?)?;
+        let writer = history.revision(point.revision?)?;
+        let target = history.revision(writer.rollback_target?)?;
+        let fits = |revision: &RevisionSummary| revision.images == current.images && revision.data == current.data;
+        (!fits(writer) && !fits(target)).then_some(target.number)
     }
 
     /// Why a host cannot start the workload, if it has failed to get the images.
@@ -232,20 +238,20 @@ impl<'a> RestorePoints<'a> {
         let status = self.status;
         let time = point.taken;
         let held_copies = status.kept_copies.iter().filter(|copy| copy.kind == MomentKind::BeforeDeletion);
-        let mut deletions: Vec<WallTime> = held_copies.map(|copy| copy.taken).collect();
+        // Each deletion has the time of the last good data, and the time by which it had happened.
+        let mut deletions: Vec<(WallTime, WallTime)> = held_copies.map(|copy| (copy.taken, copy.taken)).collect();
         // A held copy dates a deletion more exactly than the backup of the night before does.
         if let Some(held) = status.backup.as_ref().and_then(|backups| backups.held.as_ref())
-            && !deletions.iter().any(|deletion| (held.taken..=held.since).contains(deletion))
+            && !deletions.iter().any(|(good, _)| (held.taken..=held.since).contains(good))
         {
             // A standby that stopped getting copies before that deletion's backup has checked each of them itself.
-            let mut backups = status.restore_history.iter().flat_map(|history| &history.backups);
-            let found = backups.find(|backup| backup.taken > held.taken).map_or(held.since, |backup| backup.taken);
+            let found = status.when_deletion_was_found(held);
             if point.kind == MomentKind::Backup || status.kept_copies.iter().any(|copy| copy.taken >= found) {
-                deletions.push(held.taken);
+                deletions.push((held.taken, found));
             }
         }
-        let is_missing = |deletion: WallTime| {
-            time > deletion && status.when_rewound_to(deletion).is_none_or(|restored| time < restored)
+        let is_missing = |(good, found): (WallTime, WallTime)| {
+            time > good && status.when_deletion_was_undone(good, found).is_none_or(|restored| time < restored)
         };
         deletions.into_iter().any(is_missing)
     }
@@ -296,7 +302,11 @@ pub(crate) mod tests {
             "restore_history": {
                 "cluster": "own",
                 "timeline": [[0, 1], [25_000, 2], [35_000, 3]],
-                "images": [[1, ["web@1"]], [2, ["web@3"]], [3, ["web@3"]]],
+                "revisions": [
+                    { "number": 1, "images": ["web@1"], "rollback_target": 1, "changed_secrets": ["token"] },
+                    { "number": 2, "images": ["web@3"], "rollback_target": 2 },
+                    { "number": 3, "images": ["web@3"], "rollback_target": 3 },
+                ],
             },
         });
         status.as_object_mut().unwrap().extend(changes.as_object().unwrap().clone());
@@ -323,7 +333,9 @@ pub(crate) mod tests {
         let held = json!({ "snapshot": "00010000", "taken": 10_000, "since": 31_000 });
         let damage = |incomplete: &str, is_located: bool| json!({ "damage": { "incomplete": [incomplete], "is_located": is_located } });
         let rewound = json!({ "taken": 10_000, "began": 32_000, "ended": 33_000, "was_writing": true });
+        let rewound_earlier = json!({ "taken": 10_000, "began": 12_000, "ended": 13_000, "was_writing": true });
         for (changes, expected) in [
+            (json!({ "backup": { "held": held }, "last_restore": rewound_earlier }), "00010000"),
             (json!({ "kept_copies": newest }), "newest-copy"),
             (json!({ "kept_copies": [copy("newest-copy", 20_000)] }), "00030000"),
             (json!({ "kept_copies": [copy("before-restore", 40_000)] }), "00030000"),
@@ -355,5 +367,20 @@ pub(crate) mod tests {
         let found: Vec<_> = points.all.iter().map(|point| (point.revision, points.rollback_target(point))).collect();
         assert_eq!(found, [(None, None), (Some(1), Some(1)), (Some(2), None), (Some(1), Some(1))]);
         assert_eq!(points.all[1].images, ["web@1"]);
+    }
+
+    #[test]
+    fn a_revision_on_trial_keeps_its_own_data_and_a_renamed_volume_needs_the_earlier_revision() {
+        let on_trial = json!({ "number": 3, "images": ["web@3"], "rollback_target": 2 });
+        let renamed = json!({ "number": 3, "images": ["web@2"], "data": ["volume new"], "rollback_target": 3 });
+        for (current, taken, expected) in
+            [(&on_trial, 40_000, None), (&on_trial, 30_000, Some(2)), (&renamed, 30_000, Some(2))]
+        {
+            let revisions = json!([{ "number": 2, "images": ["web@2"], "rollback_target": 2 }, current]);
+            let history = json!({ "timeline": [[0, 2], [35_000, 3]], "revisions": revisions });
+            let status = status(&json!({ "restore_history": history, "kept_copies": [copy("newest-copy", taken)] }));
+            let points = RestorePoints::of_copies(&status);
+            assert_eq!(points.rollback_target(&points.all[0]), expected, "{current} {taken}");
+        }
     }
 }

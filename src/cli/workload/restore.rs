@@ -73,6 +73,9 @@ impl Restore {
         let mut points = RestorePoints::of_copies(status);
         let Some(when) = when else {
             moments::add_backups(&mut points, &client, standby.unwrap_or(host));
+            if status.silent_hosts.iter().any(|silent| silent == standby.unwrap_or(host)) {
+                points.add_recorded_backups(now());
+            }
             let data = json!({ "moments": points.all, "silent_hosts": status.silent_hosts });
             let human = moments::list(&points, context.style);
             return Ok(Output { data, human, ..answer }.warn(moments::warnings(&points)));
@@ -183,7 +186,10 @@ fn describe_revision(points: &RestorePoints<'_>, point: &Moment, host: &str) -> 
     } else {
         format!("stays on revision {current}")
     };
-    vec![format!("Revision {target} wrote this data. {name} {effect}"), follow::advice_on_images(name, Some(target))]
+    vec![
+        format!("This data belongs to revision {target}. {name} {effect}"),
+        format!("To return to that revision, run after the restore: postroad workload rollback {name} {target}"),
+    ]
 }
 
 /// Returns a workload's status, and the host that restores its data or images.
@@ -251,7 +257,7 @@ fn describe(status: &WorkloadStatus, moment: &Moment) -> Vec<String> {
 fn consequences(status: &WorkloadStatus, host: &str) -> [String; 2] {
     let name = &status.name;
     let stop = if status.state == WorkloadState::Down {
-        format!("{host} first gets and verifies the files. {name} then starts on them")
+        format!("{host} first gets and verifies the files, and then writes them")
     } else if status.is_wanted() {
         format!("{host} first gets and verifies the files. {name} then stops briefly, and starts on them")
     } else {

@@ -95,7 +95,7 @@ fn deleted_data(workload: &WorkloadStatus) -> Option<Finding> {
         "most of the data of workload {name} was deleted, so {node} holds its copy from before that, which is {} old",
         copy.age()
     );
-    let first = if workload.when_rewound_to(copy.taken).is_some() {
+    let first = if workload.when_deletion_was_undone(copy.taken, copy.taken).is_some() {
         "The data was restored from before the deletion, and the copy is still held".to_owned()
     } else {
         format!("To return to that copy: postroad workload restore {name} --at {id}")
@@ -107,7 +107,13 @@ fn deleted_data(workload: &WorkloadStatus) -> Option<Finding> {
 fn held_backup(workload: &WorkloadStatus) -> Option<Finding> {
     let held = workload.backup.as_ref()?.held.as_ref()?;
     let kind = at_once(Severity::AtRisk, "WORKLOAD_DATA_DELETED").since(held.since);
-    Some((kind, held.summary(&workload.name), held.remedy(&workload.name)))
+    let name = &workload.name;
+    let hint = if workload.when_deletion_was_undone(held.taken, workload.when_deletion_was_found(held)).is_some() {
+        format!("The data was restored from before the loss. Back it up again: postroad backups run {name}")
+    } else {
+        held.remedy(name)
+    };
+    Some((kind, held.summary(name), hint))
 }
 
 /// Reports the stray links in a backup. If there is a standby, each copy already reports them under the same code.

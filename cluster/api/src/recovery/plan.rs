@@ -6,7 +6,10 @@ use super::{LostHosts, steps::Situation};
 use crate::{
     format::bytes,
     restore_points::{Objection, RestorePoints, Selector},
-    status::workload::{WorkloadStatus, restore::Moment},
+    status::workload::{
+        WorkloadStatus,
+        restore::{Moment, MomentKind},
+    },
 };
 
 /// The most alternatives that the plan lists. `workload restore` lists all of them.
@@ -50,10 +53,11 @@ pub fn describe(status: &WorkloadStatus, lost: &LostHosts, now: WallTime) -> Vec
     let mut sentences = vec![match unreported {
         Some(standby) => format!(
             "{name} will use the newest good copy on {standby} and the revision that wrote it, and lose everything \
-             written since. If that copy is missing or older, it will use the {used}. It will then run {revision}."
+             written since. Promoting the newest copy discards the earlier ones. If that copy is missing or older, it will use the {used}. It will then run {revision}."
         ),
         None => format!("{name} will use the {used}, and lose everything written since. It will run {revision}."),
     }];
+    sentences.extend(describe_secrets(&points, point, lost));
     if let Some(objection) = points.objection(point) {
         sentences.push(format!("{name} has no better restore point, although this one {}.", objection.as_str()));
     }
@@ -97,18 +101,47 @@ fn describe_revision(points: &RestorePoints<'_>, point: &Moment, lost: &LostHost
     let current = points.status.revision.unwrap_or(1);
     match points.rollback_target(point) {
         Some(target) if lost.supports_takeover() => {
-            format!("revision {target}, which was current then, instead of revision {current}")
+            format!("revision {target} with its configuration, instead of revision {current}")
         }
         Some(target) => format!("revision {current}, or revision {target} if the newer images are lost"),
         None => format!("revision {current}"),
     }
 }
 
+/// Names the secrets that were replaced after a restore point. Its data may contain the old value, as a database does
+/// with its password.
+fn describe_secrets(points: &RestorePoints<'_>, point: &Moment, lost: &LostHosts) -> Option<String> {
+    let name = &points.status.name;
+    let changed = &points.status.restore_history.as_ref()?.revision(point.revision?)?.changed_secrets;
+    let first = changed.first()?;
+    let effect = if lost.supports_takeover() || points.rollback_target(point).is_none() {
+        "It keeps their current values. If the restored data needs an earlier value, set that again"
+    } else {
+        "If it returns to the earlier revision, it gets their earlier values. To use a current value, set it again"
+    };
+    let names = changed.join(", ");
+    Some(format!(
+        "These secrets of {name} changed after that restore point: {names}. {effect}: postroad secret set {first}"
+    ))
+}
+
 fn describe_alternatives(points: &RestorePoints<'_>, chosen: &Moment) -> Vec<String> {
     let name = &points.status.name;
+    let is_promoted = points.choose(&Selector::StandbyCopy) == Ok(chosen);
+    let is_discarded = |point: &&Moment| {
+        let is_not_kept = point.kind == MomentKind::EarlierCopy || point.is_dropped_by_promotion;
+        is_promoted && point.node == chosen.node && is_not_kept
+    };
     let others = points.all.iter().filter(|point| *point != chosen);
     let mut sentences = Vec::new();
-    for point in others.clone().take(ALTERNATIVES_MAX) {
+    for point in others.clone().filter(is_discarded) {
+        sentences.push(format!(
+            "The promotion discards the {}. To use that copy, cancel now and run: postroad workload restore {name} --at {}",
+            describe_point(point),
+            point.id
+        ));
+    }
+    for point in others.clone().filter(|point| !is_discarded(point)).take(ALTERNATIVES_MAX) {
         let why = points.objection(point).map(|objection| format!(", which {}", objection.as_str()));
         sentences.push(format!("{name} also has the {}{}.", describe_point(point), why.unwrap_or_default()));
     }
@@ -138,10 +171,25 @@ mod tests {
             "backup": { "last": { "snapshot": "0123abcd", "taken": 10_000, "bytes": 9 } },
         }));
         let expected = [
-            "shop will use the backup (0123abcd, taken 30 s ago, 9 B), and lose everything written since. It will run \
-             revision 1, which was current then, instead of revision 3.",
+            "shop will use the backup (0123abcd, taken 30 s ago), and lose everything written since. It will run \
+             revision 1 with its configuration, instead of revision 3.",
+            "These secrets of shop changed after that restore point: token. It keeps their current values. If the \
+             restored data needs an earlier value, set that again: postroad secret set token",
             "shop also has the newest copy on b (newest-copy, taken 1 s ago).",
         ];
         assert_eq!(describe(&status, &lost, WallTime(40_000)), expected);
+    }
+
+    #[test]
+    fn the_plan_says_which_copies_a_promotion_discards() {
+        let lost = LostHosts { nodes: vec!["a".to_owned()], unreplaced: vec!["a".to_owned()], level: Level(5) };
+        let status = status(&json!({
+            "candidates": [{ "node": "a" }],
+            "data": { "owner": "a", "standby": "b", "copy": {}, "unreachable": ["a"] },
+            "kept_copies": [copy("newest-copy", 40_000), copy("earlier-copy", 36_000)],
+        }));
+        let plan = describe(&status, &lost, WallTime(50_000));
+        assert!(plan[0].starts_with("shop will use the newest copy on b"), "{plan:?}");
+        assert!(plan[1].starts_with("The promotion discards") && plan[1].ends_with("--at earlier-copy"), "{plan:?}");
     }
 }

@@ -71,7 +71,10 @@ impl<'a> Situation<'a> {
             return Step::Done;
         }
         if self.lost.leaves_no_node(status) && status.is_wanted() {
-            return Step::Blocked("none of the nodes that may run it has a host".to_owned());
+            let node = &status.candidates[0].node;
+            return Step::Blocked(format!(
+                "none of the nodes that may run it has a host. Run this command again with: --off {node}=TARGET"
+            ));
         }
         let step = match self.chosen {
             Some(point) => self.switch_revision_late(point),
@@ -228,11 +231,19 @@ impl<'a> Situation<'a> {
         }
     }
 
-    /// Below format level 5, a rollback needs a host that already has the images, so it follows the restore.
+    /// Handles a host that has the data, but cannot get the current revision's images. Below format level 5, every switch
+    /// happens this late. From level 5, only a revision that was still on trial is left for its predecessor.
     fn switch_revision_late(self, point: &Moment) -> Option<Step> {
-        let revision = self.points().rollback_target(point)?;
-        let is_stuck = self.status.candidates.iter().any(cannot_get_images);
-        (is_stuck && !self.lost.supports_takeover()).then_some(Step::Send(Order::UseRevision(revision)))
+        let status = self.status;
+        let owner = status.data.as_ref().map(|data| &data.owner);
+        let mut hosts = status.candidates.iter().filter(|host| owner.is_none_or(|owner| *owner == host.node));
+        if !hosts.any(cannot_get_images) {
+            return None;
+        }
+        let current = status.restore_history.as_ref()?.revision(status.revision?)?;
+        let predecessor = current.rollback_target.filter(|number| *number != current.number && self.have_all_reported);
+        let revision = self.points().rollback_target(point).or(predecessor)?;
+        Some(Step::Send(Order::UseRevision(revision)))
     }
 
     const fn must_list_backups(self) -> bool {

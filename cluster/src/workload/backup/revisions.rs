@@ -26,6 +26,7 @@ pub struct RecordedBackup {
     /// The first digits of restic's snapshot id.
     pub id: String,
     pub taken: WallTime,
+    /// The size of its data, without the images.
     pub bytes: u64,
     pub revision: u32,
 }
@@ -33,7 +34,10 @@ pub struct RecordedBackup {
 impl WorkloadBackups {
     pub(in crate::workload) fn record(&mut self, made: &MadeBackup, revision: u32) {
         let id = made.snapshot.chars().take(ID_DIGITS).collect();
-        self.recorded.push(RecordedBackup { id, taken: made.taken, bytes: made.bytes, revision });
+        let contents = self.baseline.as_ref().filter(|baseline| baseline.snapshot == made.snapshot);
+        let contents = contents.map(|baseline| &baseline.contents).filter(|contents| !contents.roots.is_empty());
+        let bytes = contents.map_or(made.bytes, |contents| contents.total().bytes);
+        self.recorded.push(RecordedBackup { id, taken: made.taken, bytes, revision });
         if self.recorded.len() > RECORDED_BACKUPS_MAX {
             let oldest = usize::from(self.is_held(&self.recorded[0]));
             self.recorded.remove(oldest);
@@ -63,17 +67,16 @@ impl WorkloadBackups {
 }
 
 impl History {
-    /// Returns the time at which each revision became current, oldest first. A revision that was never proven is
-    /// reported as its rollback target, because the workload can never return to it.
+    /// Returns the time at which each revision became current, oldest first. A revision that is still waiting for its
+    /// images is left out, because it has written nothing.
     #[doc(hidden)]
     #[must_use]
     pub fn timeline(&self) -> Vec<(WallTime, u32)> {
         let mut timeline = Vec::new();
         for rollout in &self.rollouts {
-            if !rollout.is_manual_rollback {
-                let is_unproven = self.revision(rollout.revision).is_some_and(|revision| revision.proven.is_none());
-                let fallback = rollout.fallback.filter(|_| is_unproven || rollout.has_failed());
-                timeline.push((rollout.began, fallback.unwrap_or(rollout.revision)));
+            let has_started = self.held.is_none() || rollout.revision != self.current || self.command.run.is_some();
+            if !rollout.is_manual_rollback && has_started {
+                timeline.push((rollout.began, rollout.revision));
             }
             timeline.extend(rollout.rollback_began.zip(rollout.fallback));
         }

@@ -8,6 +8,7 @@
 
 use std::collections::BTreeMap;
 
+use postroad_actors::control::secrets;
 use postroad_api::{
     recovery::{Action, LostHosts, Now, Order, Phase, WorkloadRecovery},
     restore_points::{Objection, RestorePoints},
@@ -28,6 +29,7 @@ use postroad_cluster::{
         data::DataOrder,
         record::{ProgramSpec, WorkloadSpec},
         restore::{RestoreAction, RestoreOrder, RestoreSource},
+        secret::{SecretAction, SecretTarget, SecretUse},
     },
 };
 use postroad_core::{
@@ -40,11 +42,12 @@ use postroad_simulations::{
     replicas::SimProgram,
     world::host,
 };
+use postroad_trust::SecretValue;
 use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};
 use tokio::time::Instant;
 
 use super::{A, AMS, B, Shop, backups::LATE};
-use crate::support::run;
+use crate::{support::run, workload::change};
 
 /// The name of a violated invariant, and the details.
 type Violation = (&'static str, String);
@@ -100,8 +103,17 @@ impl History {
 #[derive(Default)]
 struct Truth {
     deleted: Option<WallTime>,
-    /// The revision that was running during each backup.
-    revisions: BTreeMap<WallTime, u32>,
+    /// The images that were running during each backup.
+    images: BTreeMap<WallTime, Vec<String>>,
+}
+
+fn images_of(program: &ProgramSpec) -> Vec<String> {
+    program
+        .containers
+        .iter()
+        .flat_map(|containers| containers.images.values())
+        .map(|image| image.digest.clone())
+        .collect()
 }
 
 impl Shop {
@@ -131,10 +143,22 @@ impl Shop {
         self.until("the rollout ends", 120, |shop| has_ended(shop) && shop.runs_on(A)).await;
     }
 
+    /// Gives the secret `token` a new value.
+    async fn set_secret(&self) {
+        let control = self.world.control().expect("a control node runs").control();
+        let sealed = secrets::seal(control, &SecretValue::new(b"hush".to_vec())).await.unwrap();
+        let action = SecretAction::Set { name: "token".parse().unwrap(), sealed, is_text: true };
+        change(&self.world, WorkloadAction::Secret(action)).await;
+    }
+
     async fn with_own_images(seed: u64, on: &[usize]) -> Self {
         let mut shop = Self::empty(seed, Role::Relay).await;
         let mut spec = WorkloadSpec { prove_after_seconds: Some(1), ..owners::spec(&shop.world, on, true) };
         shop.build_images(&mut spec.program, 1);
+        shop.set_secret().await;
+        spec.program
+            .secrets
+            .push(SecretUse::newest("token".parse().unwrap(), SecretTarget::Variable("TOKEN".to_owned())));
         owners::add(&shop.world, spec).await.unwrap();
         shop.await_rollout().await;
         if on.len() > 1 {
@@ -147,7 +171,7 @@ impl Shop {
     async fn await_backup_attempt(&mut self, truth: &mut Truth) {
         self.until("the backup ends", 240, |shop| shop.backup_log().requested.is_none()).await;
         let newest = self.world.data.backups(Some(&name())).pop().expect("a backup was uploaded");
-        truth.revisions.insert(newest.taken, self.record().history.current);
+        truth.images.insert(newest.taken, images_of(&self.record().spec.program));
     }
 
     async fn live_through(&mut self, event: Event, truth: &mut Truth) {
@@ -270,6 +294,9 @@ async fn recover_after(history: &History) -> Result<(), Violation> {
     for event in &history.events {
         shop.live_through(*event, &mut truth).await;
     }
+    shop.set_secret().await;
+    shop.await_rollout().await;
+    let secrets = shop.record().spec.program.secrets;
     let listed = shop.list_backups(A).await.unwrap();
 
     for index in &history.lost {
@@ -305,9 +332,12 @@ async fn recover_after(history: &History) -> Result<(), Violation> {
     if !difference.is_empty() {
         return Err(("newest-good", format!("it started on other files than those of {point:?}: {difference}")));
     }
-    let revision = shop.record().history.current;
-    if point.kind == MomentKind::Backup && truth.revisions.get(&point.taken) != Some(&revision) {
-        return Err(("runs-afterward", format!("revision {revision} runs on {point:?}")));
+    let program = shop.record().spec.program;
+    if point.kind == MomentKind::Backup && truth.images.get(&point.taken) != Some(&images_of(&program)) {
+        return Err(("runs-afterward", format!("{program:?} runs on {point:?}")));
+    }
+    if program.secrets != secrets {
+        return Err(("runs-afterward", "it has returned to an earlier value of its secret".to_owned()));
     }
     Ok(())
 }

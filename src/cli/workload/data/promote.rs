@@ -121,7 +121,7 @@ fn other_restore_points(status: &WorkloadStatus, to: &str) -> Vec<String> {
     }
     if let Some(target) = copy.and_then(|copy| points.rollback_target(copy)) {
         facts.push(format!(
-            "Revision {target} wrote this copy, and {name} stays on its current revision. To return to it afterwards: \
+            "This copy belongs to revision {target}, and {name} stays on its current revision. To return to it afterwards: \
              postroad workload rollback {name} {target}"
         ));
     }

@@ -117,12 +117,10 @@ fn conclude(context: &Context, followed: Followed, before: &WorkloadStatus) -> R
 
 /// Explains what to do if the current revision's images are lost. `target` is the revision that wrote the restored
 /// data.
-pub(super) fn advice_on_images(name: &Name, target: Option<u32>) -> String {
+fn advice_on_images(name: &Name, target: Option<u32>) -> String {
     match target {
         Some(revision) => {
-            format!(
-                "To return to the revision that wrote this data, run after the restore: postroad workload rollback {name} {revision}"
-            )
+            format!("Return to the revision that belongs to this data: postroad workload rollback {name} {revision}")
         }
         None => format!("Deploy it again with --build or --push: postroad workload set {name}"),
     }

@@ -47,7 +47,9 @@ pub(super) fn warnings(points: &RestorePoints<'_>) -> Vec<String> {
         }
     }
     if let Some(failure) = &points.backups_failure {
-        warnings.push(format!("the backups could not be listed, and are left out: {failure}"));
+        let has_recorded = points.all.iter().any(|point| point.snapshot.is_some());
+        let effect = if has_recorded { "so only the last recorded ones are shown" } else { "and are left out" };
+        warnings.push(format!("the backups could not be listed, {effect}: {failure}"));
     }
     if let Some(damage) = status.backup.as_ref().and_then(|backup| backup.damage.as_ref()) {
         warnings.push(damage.summary(status.name.as_str()));
@@ -71,7 +73,7 @@ pub(super) fn list(points: &RestorePoints<'_>, style: Style) -> String {
         let what = if status.has_data { "return to one" } else { "load the images of one, which is all they hold" };
         lines.push(format!("To {what}: postroad workload restore {name} --at ID"));
     }
-    if points.all.is_empty() && status.backup.is_some() {
+    if points.all.is_empty() && status.backup.is_some() && points.backups_failure.is_none() {
         lines.push(format!("To make a backup now: postroad backups run {name}"));
     }
     if let Some(restore) = &status.restore {

@@ -21,27 +21,48 @@ pub struct RestoreHistory {
     pub timeline: Vec<(WallTime, u32)>,
     /// The last successful backups, oldest first.
     pub backups: Vec<RecordedBackup>,
-    /// The images of the current revision, and of each revision to which the workload can roll back.
-    pub images: Vec<(u32, Vec<String>)>,
+    /// The revisions in the workload's history.
+    pub revisions: Vec<RevisionSummary>,
+}
+
+/// What a revision needs, as far as that decides whether it fits a restore point.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct RevisionSummary {
+    pub number: u32,
+    pub images: Vec<String>,
+    /// The volumes and directories that its containers keep data in.
+    pub data: Vec<String>,
+    /// The secrets for which the current revision has another value.
+    pub changed_secrets: Vec<String>,
+    /// The revision that can be returned to in its place: itself if it is proven, and otherwise its predecessor.
+    pub rollback_target: Option<u32>,
 }
 
 impl RestoreHistory {
     #[must_use]
     pub fn new(cluster: String, records: &WorkloadRecords, record: &WorkloadRecord) -> Self {
         let history = record.history();
-        let mut images = Vec::new();
+        let mut revisions = Vec::new();
         for revision in &history.revisions {
-            if revision.number == history.current || records.can_roll_back(record, revision.number) {
-                images.push((revision.number, image_names(&revision.template.program)));
-            }
+            let program = &revision.template.program;
+            let target = if revision.proven.is_some() { Some(revision.number) } else { revision.previous };
+            revisions.push(RevisionSummary {
+                number: revision.number,
+                images: image_names(program),
+                data: program.data_roots().iter().map(ToString::to_string).collect(),
+                changed_secrets: changed_secrets(program, &record.spec.program),
+                rollback_target: target.filter(|number| records.can_roll_back(record, *number)),
+            });
         }
-        Self { cluster, timeline: history.timeline(), backups: record.backups.recorded.clone(), images }
+        Self { cluster, timeline: history.timeline(), backups: record.backups.recorded.clone(), revisions }
     }
 
     /// The revision that wrote a restore point's data, if the cluster still knows it.
     #[must_use]
     pub fn revision_of(&self, point: &Moment) -> Option<u32> {
-        if point.is_foreign {
+        // A copy from before a restore is dated by the restore, and not by its last write.
+        if point.is_foreign || point.kind == MomentKind::BeforeRestore {
             return None;
         }
         let recorded = self.backups.iter().find(|backup| point.kind == MomentKind::Backup && backup.id == point.id);
@@ -50,9 +71,20 @@ impl RestoreHistory {
     }
 
     #[must_use]
-    pub fn images_of(&self, revision: u32) -> Option<&[String]> {
-        self.images.iter().find(|(number, _)| *number == revision).map(|(_, images)| images.as_slice())
+    pub fn revision(&self, number: u32) -> Option<&RevisionSummary> {
+        self.revisions.iter().find(|revision| revision.number == number)
     }
+}
+
+fn changed_secrets(earlier: &ProgramSpec, current: &ProgramSpec) -> Vec<String> {
+    let mut names = Vec::new();
+    for used in &earlier.secrets {
+        let has_changed = current.secrets.iter().any(|now| now.name == used.name && now.version != used.version);
+        if has_changed && !names.contains(&used.name.to_string()) {
+            names.push(used.name.to_string());
+        }
+    }
+    names
 }
 
 fn image_names(program: &ProgramSpec) -> Vec<String> {

@@ -5,6 +5,7 @@ use postroad_core::time::WallTime;
 
 use super::{
     REPLACED_WITHIN, WorkloadStatus,
+    backup::HeldBackupStatus,
     restore::{CleanupStatus, Moment},
 };
 
@@ -22,8 +23,10 @@ impl WorkloadStatus {
         let Some(last) = &self.last_restore else { return false };
         let has_lost_data = self.data.as_ref().is_some_and(|data| data.loss().is_some());
         let can_start = !has_lost_data && self.half_restored().is_none() && !self.silent_hosts.contains(&last.node);
+        let is_stuck = self.candidates.iter().any(|host| host.node == last.node && host.is_stuck);
         last.was_writing
             && can_start
+            && !is_stuck
             && now.since(last.ended) <= REPLACED_WITHIN
             && self.last_failure().is_none_or(|at| at < last.ended)
     }
@@ -41,12 +44,20 @@ impl WorkloadStatus {
         self.kept_copies.iter().filter(|copy| copy.kind.is_held())
     }
 
-    /// When the last restore ended, if it returned the data to a state at or before this time.
+    /// When the last restore ended, if it undid a deletion. The data was intact at `good`, and missing by `found`.
     #[doc(hidden)]
     #[must_use]
-    pub fn when_rewound_to(&self, time: WallTime) -> Option<WallTime> {
+    pub fn when_deletion_was_undone(&self, good: WallTime, found: WallTime) -> Option<WallTime> {
         let last = self.last_restore.as_ref().filter(|last| last.was_writing && last.failure.is_none())?;
-        (last.taken <= time && time < last.ended).then_some(last.ended)
+        (last.taken <= good && found < last.ended).then_some(last.ended)
+    }
+
+    /// The time of the first backup that was missing data of the held backup.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn when_deletion_was_found(&self, held: &HeldBackupStatus) -> WallTime {
+        let mut backups = self.restore_history.iter().flat_map(|history| &history.backups);
+        backups.find(|backup| backup.taken > held.taken).map_or(held.since, |backup| backup.taken.min(held.since))
     }
 
     /// The standby, if it is reachable and the owner is not, so that a restore makes it the owner.
@@ -78,8 +89,11 @@ impl WorkloadStatus {
             } else if self.data.as_ref().is_some_and(|data| data.promotable().is_some()) {
                 format!("make the standby the owner: postroad workload promote {name}, or restore without --to")
             } else {
-                "remove the workload with --force, and add it under its name on another node, which keeps its backups"
-                    .to_owned()
+                format!(
+                    "replace its host, which also restores the data: postroad recover CLUSTER --off {host}=TARGET. \
+                     Without a new host, remove the workload with --force, and add it under its name on another node, \
+                     which keeps its backups"
+                )
             };
             return refuse("does not answer", format!("Bring {host} back; or {instead}"));
         }

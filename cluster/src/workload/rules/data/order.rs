@@ -41,13 +41,7 @@ pub(crate) fn restore(
     match action {
         RestoreAction::Begin(order) => restore::begin(known, entry, name, order, cluster),
         RestoreAction::BeginOnStandby(node, order) => restore_on_standby(records, entry, name, node, order, cluster),
-        RestoreAction::UseRevision(number) => {
-            let applied = deploy::roll_back_to(records, entry, name, number, cluster)?;
-            if let Some(known) = records.workloads.get_mut(name).filter(|_| applied != Applied::Unchanged) {
-                deploy::start_with_current(known, entry);
-            }
-            Ok(applied)
-        }
+        RestoreAction::UseRevision(number) => use_revision(records, entry, name, number, cluster),
         RestoreAction::Cancel if known.restores.current.is_none() => Ok(Applied::Unchanged),
         RestoreAction::Cancel => {
             if known.is_promoting_for_restore() {
@@ -59,6 +53,31 @@ pub(crate) fn restore(
         RestoreAction::Release(copies) => restore::release(known, name, copies),
         RestoreAction::ChooseHost(node) => choose_host(known, entry, name, node, cluster),
     }
+}
+
+/// Rolls back immediately. Secrets keep their current values, because an earlier value may have been replaced after a leak.
+fn use_revision(
+    records: &mut WorkloadRecords,
+    entry: Entry,
+    name: &Name,
+    number: u32,
+    cluster: &dyn ClusterInfo,
+) -> Result<Applied, Refusal> {
+    let mut next = records.clone();
+    let known = next.workloads.get_mut(name).ok_or_else(|| unknown(name))?;
+    if number == known.history().current {
+        return Ok(Applied::Unchanged);
+    }
+    let targets = known.history.revisions.iter_mut().filter(|revision| revision.number == number);
+    for used in targets.flat_map(|revision| &mut revision.template.program.secrets) {
+        if let Some(current) = known.spec.program.secrets.iter().find(|current| current.name == used.name) {
+            used.version = current.version;
+        }
+    }
+    let applied = deploy::roll_back_to(&mut next, entry, name, number, cluster)?;
+    deploy::start_with_current(next.workloads.get_mut(name).ok_or_else(|| unknown(name))?, entry);
+    *records = next;
+    Ok(applied)
 }
 
 /// Starts a promotion and a restore in one entry. They share its index as their id, which is how they are paired.
