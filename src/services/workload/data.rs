@@ -361,10 +361,11 @@ impl SystemData {
         let workload = wanted.workload.clone();
         let Checked { all, user, platform } = self.check(wanted).await?;
         let is_confined = user.is_some();
+        let new_volumes = self.paths_of_new_volumes(&workload, &all).await;
         let paths = all.iter().map(|found| found.path.clone()).collect();
         let disks = Disks { node: self.node.clone(), workload, paths };
         let files = self.files(Some(own.clone()), all, user).await?;
-        Ok(OpenData { files: OverflowFiles::wrap(files, &own, disks), platform, is_confined })
+        Ok(OpenData { files: OverflowFiles::wrap(files, &own, disks, new_volumes), platform, is_confined })
     }
 
     async fn open_stage_now(&self, wanted: WantedData) -> Result<Stage, Error> {

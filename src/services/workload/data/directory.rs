@@ -145,7 +145,7 @@ impl SystemData {
         disks.paths.push(top);
         let own = self.own(workload.as_str());
         let files = self.files(Some(own.clone()), Found::at(roots, paths), user).await?;
-        Ok(OverflowFiles::wrap(files, &own, disks))
+        Ok(OverflowFiles::wrap(files, &own, disks, Vec::new()))
     }
 }
 

@@ -28,6 +28,8 @@ pub(super) struct OverflowFiles {
     files: Arc<dyn Files>,
     link: PathBuf,
     disks: Disks,
+    /// The future path of each root that is a volume and does not exist yet.
+    new_volumes: Vec<(Root, PathBuf)>,
     /// Whether new packs go to the other disk.
     is_overflowing: AtomicBool,
 }
@@ -53,8 +55,13 @@ const fn below_top(place: Place<'_>) -> Place<'_> {
 }
 
 impl OverflowFiles {
-    pub(super) fn wrap(files: Arc<dyn Files>, own: &Path, disks: Disks) -> Arc<dyn Files> {
-        Arc::new(Self { files, link: own.join(PACKS), disks, is_overflowing: AtomicBool::new(false) })
+    pub(super) fn wrap(
+        files: Arc<dyn Files>,
+        own: &Path,
+        disks: Disks,
+        new_volumes: Vec<(Root, PathBuf)>,
+    ) -> Arc<dyn Files> {
+        Arc::new(Self { files, link: own.join(PACKS), disks, new_volumes, is_overflowing: AtomicBool::new(false) })
     }
 
     fn other_disk(&self) -> io::Result<SystemFiles> {
@@ -131,6 +138,9 @@ impl Files for OverflowFiles {
     fn space(&self, root: Root) -> io::Result<Space> {
         if root == Root::Own && self.is_overflowing.load(Ordering::Relaxed) {
             return self.other_disk()?.space(TOP.root);
+        }
+        if let Some((_, path)) = self.new_volumes.iter().find(|(missing, _)| *missing == root) {
+            return SystemFiles::new(None, vec![(String::new(), path.clone())])?.space(TOP.root);
         }
         self.files.space(root)
     }

@@ -16,10 +16,10 @@ use postroad_cluster::{
     id::Name,
     workload::{archivist::view::RestoreSpace, data::DataRoot},
 };
-use postroad_copier::Error;
+use postroad_copier::{Error, files::Root};
 use rustix::fs::{Access, AtFlags, CWD, accessat, statvfs};
 
-use super::{NOWHERE, SystemData, engine_failed, fitness, in_time, make_directory, on_disk, scratch};
+use super::{Found, NOWHERE, SystemData, engine_failed, fitness, in_time, make_directory, on_disk, scratch};
 
 /// The prefix of the directory's name. The path of the node's data directory is appended, because nodes may share a
 /// disk.
@@ -174,6 +174,19 @@ impl SystemData {
             }
             _ => Ok(found.path),
         }
+    }
+
+    /// Where the engine will create each missing volume, so that the right disk is checked for free space.
+    pub(super) async fn paths_of_new_volumes(&self, workload: &Name, all: &[Found]) -> Vec<(Root, PathBuf)> {
+        let mut paths = Vec::new();
+        for (position, found) in all.iter().enumerate() {
+            if found.path == self.own(NOWHERE)
+                && let Ok(path) = in_time(self.current_or_future_path(workload, &found.root)).await
+            {
+                paths.push((Root::Data(position), path));
+            }
+        }
+        paths
     }
 
     pub(super) async fn measure_restore_space(&self, wanted: WantedData) -> Option<RestoreSpace> {
