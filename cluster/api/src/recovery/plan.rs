@@ -42,7 +42,11 @@ pub fn describe(status: &WorkloadStatus, lost: &LostHosts, now: WallTime) -> Vec
                 format!("{name} will continue from its copy on {standby}, and lose everything written since.")
             }
             None if status.backup.is_some() => {
-                format!("{name} has no recorded backup. It stays down unless its repository has one.")
+                let revision = status.revision.unwrap_or(1);
+                format!(
+                    "{name} will use the newest good backup in its repository, and run revision {revision}. The cluster \
+                     has no record of such a backup. If there is none, {name} stays down."
+                )
             }
             None => format!("{name} stays down, because it has no copy and no backup."),
         }];
