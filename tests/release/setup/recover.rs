@@ -243,7 +243,7 @@ fn everything_is_restored_onto_empty_servers() {
 }
 
 #[test]
-fn a_single_host_is_restored_with_a_small_data_directory_and_never_starts_on_an_empty_disk() {
+fn a_single_host_is_restored_and_never_starts_on_an_empty_disk() {
     let Some(datacenter) = Datacenter::start(2) else { return };
     datacenter.control(&["dns", "shop.example.org", "ams-1"]);
     datacenter.run(LAPTOP, &format!("postroad setup harbour root@ams-1 {UNATTENDED}"));
@@ -251,8 +251,6 @@ fn a_single_host_is_restored_with_a_small_data_directory_and_never_starts_on_an_
     let Some(backups) = back_up(&datacenter) else { return };
 
     lose(&datacenter, &["ams-1"]);
-    // The download fits only on Docker's disk, where the volume does not exist yet.
-    datacenter.run("fra-1", "mkdir /var/lib/postroad; mount -t tmpfs -o size=64m,mode=700 small /var/lib/postroad");
     recover(&datacenter, &format!("--off ams-1=root@fra-1 {backups}"), "fra-1");
     // A restore keeps the files that it replaces, so a database would be listed if one had been created.
     let listed = datacenter.until_json(LAPTOP, "workload restore shop", |_| true);
@@ -291,4 +289,22 @@ fn a_full_restore_lists_the_dns_records_and_the_settings_that_are_missing() {
     println!("{report}");
     assert_eq!(report.lines().next(), Some("harbour is recovered"));
     assert!(!report.contains("Set these DNS records") && report.contains("[alert]"));
+}
+
+/// The workload is stopped, because loading its images would need more space in the node's data directory.
+#[test]
+fn a_volume_is_restored_on_a_new_host_whose_data_directory_is_too_small_for_it() {
+    let Some(datacenter) = Datacenter::start(2) else { return };
+    datacenter.control(&["dns", "shop.example.org", "ams-1"]);
+    datacenter.run(LAPTOP, &format!("postroad setup harbour root@ams-1 {UNATTENDED}"));
+    add_shop(&datacenter, "");
+    datacenter.run(LAPTOP, "postroad workload stop shop");
+    let checksum = "cd /var/lib/docker/volumes/shop_db/_data && find . -type f | sort | xargs cat | sha256sum";
+    let expected = datacenter.run("ams-1", checksum);
+    let Some(backups) = back_up(&datacenter) else { return };
+
+    lose(&datacenter, &["ams-1"]);
+    datacenter.run("fra-1", "mkdir /var/lib/postroad; mount -t tmpfs -o size=64m,mode=700 small /var/lib/postroad");
+    datacenter.run(LAPTOP, &format!("postroad recover harbour --off ams-1=root@fra-1 {backups} {UNATTENDED}"));
+    assert_eq!(datacenter.run("fra-1", checksum), expected);
 }

@@ -107,13 +107,7 @@ fn deleted_data(workload: &WorkloadStatus) -> Option<Finding> {
 fn held_backup(workload: &WorkloadStatus) -> Option<Finding> {
     let held = workload.backup.as_ref()?.held.as_ref()?;
     let kind = at_once(Severity::AtRisk, "WORKLOAD_DATA_DELETED").since(held.since);
-    let name = &workload.name;
-    let hint = if workload.when_deletion_was_undone(held.taken, workload.when_deletion_was_found(held)).is_some() {
-        format!("The data was restored from before the loss. Back it up again: postroad backups run {name}")
-    } else {
-        held.remedy(name)
-    };
-    Some((kind, held.summary(name), hint))
+    Some((kind, held.summary(&workload.name), held.remedy(&workload.name)))
 }
 
 /// Reports the stray links in a backup. If there is a standby, each copy already reports them under the same code.

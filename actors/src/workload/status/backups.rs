@@ -153,6 +153,7 @@ fn describe_held(held: &HeldBackup, now: WallTime) -> HeldBackupStatus {
         age_seconds: now.since(held.backup.taken).as_secs(),
         since: held.since,
         reason,
+        is_restored: false,
     }
 }
 

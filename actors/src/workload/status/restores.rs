@@ -75,6 +75,12 @@ impl View<'_> {
         if let Some(outcome) = &record.restores.outcome {
             status.last_restore = Some(Box::new(self.describe_outcome(name, record, outcome)));
         }
+        let held = status.backup.as_ref().and_then(|backup| backup.held.as_ref());
+        let restored =
+            held.and_then(|held| status.when_deletion_was_undone(held.taken, status.when_deletion_was_found(held)));
+        if let Some(held) = status.backup.as_mut().and_then(|backup| backup.held.as_mut()) {
+            held.is_restored = restored.is_some();
+        }
         if let Some(data) = &mut status.data
             && self.is_set_back(name, record)
         {

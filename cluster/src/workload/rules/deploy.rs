@@ -27,14 +27,13 @@ use crate::{
 };
 
 impl WorkloadRecords {
-    /// Whether a revision is proven, and its data, secrets and definition are still available.
+    /// Whether a revision is proven, and its secrets and definition are still available.
     #[doc(hidden)]
     #[must_use]
     pub fn can_roll_back(&self, known: &WorkloadRecord, number: u32) -> bool {
         known.history().revision(number).is_some_and(
             |Revision { template: Template { program, .. }, proven, .. }| {
                 proven.is_some()
-                    && data::spec::has_data_of(known, number)
                     && program.secrets.iter().all(|used| self.secrets.of(used).is_some())
                     && program.definition().is_none_or(|at| self.definitions.contains_key(&at))
             },
@@ -56,7 +55,9 @@ pub(super) fn fallback(records: &WorkloadRecords, known: &WorkloadRecord, cluste
         return history.last_proven();
     }
     let can_run = |number: &u32| {
-        records.can_roll_back(known, *number) && failed().all(|rollout| rollout.fallback != Some(*number))
+        records.can_roll_back(known, *number)
+            && data::spec::has_data_of(known, *number)
+            && failed().all(|rollout| rollout.fallback != Some(*number))
     };
     let taken_back = failed().filter(|rollout| rollout.is_manual_rollback).map(|rollout| rollout.revision);
     // If a revision was rolled back during its trial, the previous revision was still serving.

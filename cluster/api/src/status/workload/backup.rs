@@ -67,6 +67,9 @@ pub struct HeldBackupStatus {
     pub since: WallTime,
     /// What was lost, as a sentence without a final period.
     pub reason: String,
+    /// Whether a restore has brought the data back since.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_restored: bool,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -218,6 +221,11 @@ impl HeldBackupStatus {
 
     #[must_use]
     pub fn remedy(&self, workload: &Name) -> String {
+        if self.is_restored {
+            return format!(
+                "The data was restored from before the loss. Back it up again: postroad backups run {workload}"
+            );
+        }
         format!(
             "If a disk is not mounted, mount it. If the loss was intended: postroad workload data {workload} --release; \
              otherwise restore the data: postroad workload restore {workload} --at {}",

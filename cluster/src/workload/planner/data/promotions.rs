@@ -7,8 +7,8 @@ use crate::{
     id::NodeId,
     workload::{
         change::DataStep,
-        data::{ChangeCause, ChangeStep, CopyReport, DataReport, DataRole, Origin, OwnerChange},
-        limits::{CLOSED_STALLS_AFTER, OUTLIVES_REMOVAL},
+        data::{ChangeCause, ChangeStep, CopyReport, DataReport, DataRole, Origin, OwnerChange, TroubleKind},
+        limits::{CLOSED_STALLS_AFTER, OUTLIVES_REMOVAL, REPORT_LASTS},
         planner::{answer::Answer, facts::Facts, reason::Reason},
     },
 };
@@ -134,6 +134,14 @@ fn take_next_step(owned: Owned<'_>, change: OwnerChange) -> Answer {
     }
     // Once the standby reports the new term, it accepts nothing more from the old owner.
     if owned.report(to).is_none_or(|report| report.term != ownership.term) {
+        // Files that are in the way of a restore stay there until the operator moves them.
+        if let Some(trouble) = owned.report(to).and_then(|report| report.trouble.as_ref())
+            && trouble.kind == TroubleKind::Occupied
+            && owned.facts.record.is_promoting_for_restore()
+            && owned.stalled_for() > REPORT_LASTS
+        {
+            return owned.give_up(to, &format!("cannot take over: {}", trouble.reason));
+        }
         return wait_or_give_up(owned, change, Reason::PromotionUnrecorded { to });
     }
     if owned.facts.record.is_promoting_for_restore() {

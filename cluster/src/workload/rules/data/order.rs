@@ -68,6 +68,10 @@ fn use_revision(
     if number == known.history().current {
         return Ok(Applied::Unchanged);
     }
+    // A former owner may have kept this revision's volumes, but the restore provides them again.
+    if let Some(ownership) = &mut known.ownership {
+        ownership.stale_revisions.remove(&number);
+    }
     let targets = known.history.revisions.iter_mut().filter(|revision| revision.number == number);
     for used in targets.flat_map(|revision| &mut revision.template.program.secrets) {
         if let Some(current) = known.spec.program.secrets.iter().find(|current| current.name == used.name) {
