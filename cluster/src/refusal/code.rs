@@ -1,5 +1,5 @@
-//! The stable codes of refusals, each with its kind. Programs compare codes, so a released code never changes its
-//! meaning. A refusal can hold only a code from this list.
+//! The stable error codes of a `Refusal`, each with its kind. Programs match on these codes, so the meaning of a
+//! released code never changes. A refusal can only contain a code from this list.
 
 use super::Kind;
 
@@ -7,7 +7,7 @@ mod word;
 
 macro_rules! codes {
     ($($(#[$doc:meta])* $name:ident: $kind:ident,)+) => {
-        /// The code of a refusal, written as `code::NO_LEADER`.
+        /// The error code of a refusal, for example `code::NO_LEADER`.
         #[allow(non_camel_case_types, clippy::upper_case_acronyms, reason = "a code is written as it is sent")]
         #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
         pub enum Code {
@@ -17,10 +17,10 @@ macro_rules! codes {
         pub use Code::{$($name,)+};
 
         impl Code {
-            /// Every code.
+            /// All codes.
             pub const ALL: &[Self] = &[$(Self::$name,)+];
 
-            /// The code as it is sent and shown.
+            /// Returns the code as it is sent and displayed.
             #[must_use]
             pub const fn as_str(self) -> &'static str {
                 match self {
@@ -28,7 +28,7 @@ macro_rules! codes {
                 }
             }
 
-            /// What the code means for whoever asked.
+            /// Returns the kind of error, which tells the caller how to interpret the code.
             #[must_use]
             pub const fn kind(self) -> Kind {
                 match self {
@@ -40,43 +40,43 @@ macro_rules! codes {
 }
 
 codes! {
-    /// The cluster was not created yet.
+    /// The cluster has not been created yet.
     NOT_FOUNDED: NotHere,
-    /// The cluster exists already.
+    /// The cluster already exists.
     ALREADY_FOUNDED: Refused,
-    /// The log entry is not newer than the cluster's state, so it was not applied.
+    /// The log entry was not applied, because it is not newer than the cluster state.
     ENTRY_OLD: Refused,
-    /// The cluster's state changed after the command had read it.
+    /// The cluster state changed after the command read it.
     VERSION_CHANGED: Refused,
-    /// The node that sent the command or request is not allowed to make it.
+    /// The node that sent the command or request does not have permission for it.
     NOT_ALLOWED: Refused,
-    /// A text is too long or has invalid characters.
+    /// A text value is too long or contains invalid characters.
     TEXT_INVALID: Refused,
     /// The certificate or signature is malformed.
     CERTIFICATE_INVALID: Refused,
-    /// The address is not `host:port`.
+    /// The address is not in the form `host:port`.
     ADDRESS_INVALID: Refused,
-    /// A control node or relay needs an advertised address, and none was given.
+    /// A control node or relay requires an advertised address, but none was specified.
     ADDRESS_MISSING: Refused,
-    /// Another node advertises this address.
+    /// Another node already advertises this address.
     ADDRESS_TAKEN: Refused,
-    /// The host has a relay already (RP-8).
+    /// The host already has a relay (RP-8).
     RELAY_EXISTS: Refused,
     /// The name is already in use.
     NAME_TAKEN: Refused,
     /// The key belongs to another node.
     KEY_TAKEN: Refused,
-    /// The node's certificate is for a different key from the one that the node joined with.
+    /// The node's certificate does not match the key that the node joined with.
     KEY_OTHER: Refused,
     /// There is no such node.
     NODE_UNKNOWN: NotFound,
     /// The node cannot be removed while it is a consumer or the target of a link.
     NODE_HAS_LINKS: Refused,
-    /// The node lacks the role that the command needs.
+    /// The node does not have the role that the command requires.
     ROLE_MISSING: Refused,
-    /// No role was given, or the roles cannot be combined.
+    /// No role was specified, or the roles cannot be combined.
     ROLES_INVALID: Refused,
-    /// The node is the last control node, or the last one that can sign.
+    /// The node is the last control node, or the last control node that can sign.
     LAST_CONTROL: Refused,
     /// There is no such token.
     TOKEN_UNKNOWN: NotFound,
@@ -88,77 +88,78 @@ codes! {
     TOKEN_REVOKED: Refused,
     /// The token was created for a node with a different name.
     TOKEN_OTHER_NAME: Refused,
-    /// A token with this id exists already.
+    /// A token with this ID already exists.
     TOKEN_EXISTS: Refused,
-    /// The token's expiry is in the past or too far away.
+    /// The token's expiry time is in the past or too far in the future.
     TOKEN_LIFETIME: Refused,
     /// There is no such link.
     LINK_UNKNOWN: NotFound,
-    /// The link has no consumer, or leads from a node to itself.
+    /// The link has no consumer, or connects a node to itself.
     LINK_INVALID: Refused,
-    /// The link or workload cannot be removed, or lose its port, while the containers of a workload connect to it.
+    /// The link or workload, or its port, cannot be removed while a workload's containers are linked to it.
     LINK_IN_USE: Refused,
-    /// A link or workload already listens on this address of the node.
+    /// Another link or workload already listens on this address on the node.
     LISTEN_TAKEN: Refused,
-    /// A setting's value is out of its bounds.
+    /// A setting's value is out of range.
     SETTING_OUT_OF_BOUNDS: Refused,
     /// A limit on the number of objects or requests has been reached.
     TOO_MANY: Refused,
-    /// The grant does not match the request, or the relay's policy has no such link route (RP-62).
+    /// The grant does not match the request, or the link route is not in the relay's policy (RP-62).
     POLICY_MISMATCH: Refused,
-    /// The grant, which permits a node to use a link, has expired.
+    /// The grant (a node's permission to use a link) has expired.
     GRANT_EXPIRED: Refused,
-    /// The grant, which permits a node to use a link, is not valid yet.
+    /// The grant (a node's permission to use a link) is not valid yet.
     GRANT_EARLY: Refused,
     /// The grant was not signed by a control node of this cluster.
     GRANT_UNTRUSTED: Refused,
     /// The relay has not received a policy from the control plane yet (RP-62).
     POLICY_REQUIRED: Refused,
-    /// The lease of the relay's policy has ended (RP-25).
+    /// The relay's policy lease has expired (RP-25).
     POLICY_EXPIRED: Refused,
-    /// A session with a relay did not begin with a hello request.
+    /// A session with a relay did not start with a hello request.
     SESSION_NOT_GREETED: Refused,
-    /// A newer session of the same node has replaced this session.
+    /// The session was replaced by a newer session from the same node.
     SESSION_REPLACED: Refused,
-    /// The node may not hold a session at this relay.
+    /// The node is not allowed to open a session with this relay.
     SESSION_NOT_ALLOWED: Refused,
-    /// A newer generation of the link is already registered at the relay.
+    /// A newer generation of the link is already registered with the relay.
     GENERATION_OLD: Refused,
-    /// The requested node has no session at this relay, or closed it meanwhile.
+    /// The requested node has no session with this relay, or closed its session during the request.
     PEER_ABSENT: Refused,
-    /// The link's target node has not registered its endpoint at this relay.
+    /// The link's target node has not registered its endpoint with this relay.
     ENDPOINT_ABSENT: Refused,
     /// The target node rejected the relay's request.
     PEER_REFUSED: Refused,
     /// The channel was closed before it was established.
     CHANNEL_CLOSED: Refused,
-    /// The target node has announced its restart (RP-34, RP-62); consumers hold their connections for a while.
+    /// The target node announced that it is restarting (RP-34, RP-62). Consumers keep their connections waiting for a
+    /// limited time.
     ENDPOINT_RESTARTING: Refused,
-    /// The relay has not applied the revocation of a link route in time (RP-35).
+    /// The relay did not apply the revocation of a link route in time (RP-35).
     RELAY_STALE: Refused,
-    /// The relay is being drained, so it accepts no new connections.
+    /// The relay is being drained, and does not accept new connections.
     RELAY_DRAINING: Refused,
-    /// The relay is short of CPU, memory or file descriptors, so it accepts no new connections for now (RP-20).
+    /// The relay is low on CPU, memory or file descriptors, and is temporarily rejecting new connections (RP-20).
     RELAY_OVERLOADED: Refused,
     /// The relay is not being drained.
     RELAY_NOT_DRAINING: Refused,
     /// The relay is not connected to the control nodes (RP-41).
     RELAY_NOT_CONNECTED: Refused,
-    /// The relay runs on a control node, and is removed only with that node (RP-49).
+    /// The relay runs on a control node, and can only be removed together with that node (RP-49).
     RELAY_LOCAL: Refused,
-    /// The relay is in service or still carries connections, so it cannot be removed (RP-48).
+    /// The relay cannot be removed, because it is in service or still carries connections (RP-48).
     RELAY_NOT_DRAINED: Refused,
-    /// The relay is offline and its last policy has not ended, so it could still admit connections (RP-48).
+    /// The relay is offline, but could still admit connections because its last policy has not expired (RP-48).
     RELAY_OFFLINE_REMOVAL_UNSAFE: Refused,
-    /// Without the relay, a link would have no ready relay that both of its ends reach (RP-48).
+    /// The relay is the only ready relay that both ends of a link can reach (RP-48).
     RELAY_LAST_PATH: Refused,
-    /// The node is a protected relay, which refuses the cluster everything that touches its host (RP-47).
+    /// The node is a protected relay, which rejects every request from the cluster that affects its host (RP-47).
     RELAY_PROTECTED: Refused,
     /// There is no such database balancer.
     BALANCER_UNKNOWN: NotFound,
     /// The database balancer has no database nodes, no node to run on, or an invalid list of database nodes.
     BALANCER_INVALID: Refused,
-    /// The database balancer changed after the command had read it.
+    /// The database balancer changed after the command read it.
     BALANCER_CHANGED: Refused,
     /// The node cannot be removed while it runs a balancer.
     NODE_HAS_BALANCERS: Refused,
@@ -166,83 +167,86 @@ codes! {
     MEDIA_VERSION_UNKNOWN: NotFound,
     /// There is no such server.
     SERVER_UNKNOWN: NotFound,
-    /// The server cannot be probed, or its options contradict each other.
+    /// The server cannot be probed, or has conflicting options.
     SERVER_INVALID: Refused,
-    /// The server changed after the command had read it.
+    /// The server changed after the command read it.
     SERVER_CHANGED: Refused,
-    /// The node cannot be removed while a health-checked server is on it.
+    /// The node cannot be removed while it hosts a health-checked server.
     NODE_HAS_SERVERS: Refused,
     /// There is no such workload.
     WORKLOAD_UNKNOWN: NotFound,
     /// The workload's definition is invalid, or no node could run it.
     WORKLOAD_INVALID: Refused,
-    /// The workload changed after the command had read it.
+    /// The workload changed after the command read it.
     WORKLOAD_CHANGED: Refused,
-    /// The workload has no revision of that number, or no longer keeps it.
+    /// The workload has no revision with this number, or the revision is no longer kept.
     WORKLOAD_REVISION_UNKNOWN: NotFound,
-    /// A rollback needs a proven revision, and there is none, or the named one is not proven.
+    /// There is no proven revision to roll back to, or the specified revision is not proven.
     WORKLOAD_NO_PROVEN_REVISION: Refused,
     /// There is no such secret, or that version of it is no longer kept.
     SECRET_UNKNOWN: NotFound,
-    /// The secret's value is empty or too large, or a workload cannot get it in the way that it asks for.
+    /// The secret's value is empty or too large, or cannot be passed to a workload in the requested way.
     SECRET_INVALID: Refused,
     /// The secret cannot be removed while a workload uses it.
     SECRET_IN_USE: Refused,
     /// The secret's key could not be stored on a majority of the control nodes, so the secret was not changed.
     SECRET_KEY_NOT_STORED: NotHere,
-    /// The cluster cannot order a certificate for this name, or cannot use what the authority has sent.
+    /// The cluster cannot order a certificate for this name, or cannot use the response from the certificate authority.
     ACME_IMPOSSIBLE: Refused,
     /// There are too few relays to vote on the workload's lease.
     AVAILABILITY_FEW_RELAYS: Refused,
     /// The workload is not stopped, or one of its replicas may still be running.
     AVAILABILITY_NOT_STOPPED: Refused,
-    /// The workload has data, so it is one replica on the node that owns the data; or a source is missing.
+    /// The workload has data, so it must run as a single replica on the node that owns the data. Also returned if the
+    /// source of a mount is missing.
     AVAILABILITY_HAS_MOUNTS: Refused,
-    /// The workload uses a device of its node, so it is one replica on that node.
+    /// The workload uses a device on its node, so it must run as a single replica on that node.
     AVAILABILITY_HAS_DEVICES: Refused,
-    /// The workload shares a PID namespace, so it is one replica on one node.
+    /// The workload shares a PID namespace, so it must run as a single replica on one node.
     AVAILABILITY_SHARED_PID_NAMESPACE: Refused,
     /// The workload is stopped.
     AVAILABILITY_STOPPED: Refused,
-    /// The workload may not run on that node.
+    /// The workload is not allowed to run on this node.
     AVAILABILITY_NODE_NOT_LISTED: Refused,
-    /// The node is drained, so it runs no workloads.
+    /// The node is drained, so it does not run workloads.
     AVAILABILITY_NODE_DRAINED: Refused,
-    /// The workload has several replicas, and the command is for a single one.
+    /// The command requires a workload with a single replica, but this workload has several.
     AVAILABILITY_SEVERAL_COPIES: Refused,
-    /// The workload is switching between running with and without a lease, or is giving its original back.
+    /// The workload is switching between running with and without a lease, or is handing back its adopted container or
+    /// project.
     AVAILABILITY_DISABLE_IN_PROGRESS: Refused,
-    /// The workload has not taken over the container or project that it adopts yet.
+    /// The workload has not finished adopting its container or project.
     AVAILABILITY_ADOPTION_IN_PROGRESS: Refused,
-    /// The workload's data is being moved or promoted, and the command has to wait for that.
+    /// A move or promotion of the workload's data is in progress. Wait for it to finish.
     DATA_CHANGE_IN_PROGRESS: Refused,
-    /// A promotion would lose writes, and the owner of the data answers, so a move can keep them.
+    /// A promotion would lose writes. The owner of the data is reachable, so you can keep them by moving the data
+    /// instead.
     DATA_OWNER_ANSWERS: Refused,
-    /// The node has no whole copy of the workload's data, or does not answer.
+    /// The node does not have a complete copy of the workload's data, or is unreachable.
     DATA_NO_COPY: Refused,
-    /// The owner of the workload's data is lost, is in doubt after a restore, or has not confirmed its lease yet.
+    /// The owner of the workload's data is lost, is uncertain after a restore, or has not confirmed its lease yet.
     DATA_OWNER_UNCERTAIN: Refused,
     /// The command would leave data behind, delete or overwrite data that is needed, or share it with another workload.
     DATA_IN_THE_WAY: Refused,
-    /// The cluster makes no backups of workloads, since no location was named.
+    /// Workload backups are disabled, because no backup location is configured.
     BACKUPS_OFF: Refused,
-    /// The location of the backups, their time, their key or one of their variables cannot be used.
+    /// The backup location, time or key, or one of the backup variables, is invalid.
     BACKUP_LOCATION_INVALID: Refused,
-    /// restic could not use the location of the backups. The message has the cause.
+    /// restic could not use the backup location. The message shows the cause.
     BACKUP_REPOSITORY: Refused,
-    /// A relay has not answered a request about a workload's lease.
+    /// A relay did not respond to a request about a workload's lease.
     LEASE_NOT_ANSWERED: NotHere,
-    /// The node cannot be removed while a workload lists it.
+    /// The node cannot be removed while it is in a workload's list of nodes.
     NODE_HAS_WORKLOADS: Refused,
     /// The node cannot be removed while its relay votes on a workload's lease.
     NODE_VOTES: Refused,
-    /// The other end reset the tunnel, and gave no reason that this release knows.
+    /// The other end reset the tunnel without a reason that this release recognizes.
     TUNNEL_RESET: Refused,
-    /// The target node found that the grant does not allow the tunnel.
+    /// The target node rejected the tunnel, because the grant does not allow it.
     TUNNEL_NOT_GRANTED: Refused,
     /// No relay announced the tunnel to the target node in time.
     TUNNEL_NOT_ADMITTED: Refused,
-    /// The consumer withdrew its tunnel.
+    /// The consumer canceled its tunnel.
     TUNNEL_WITHDRAWN: Refused,
     /// The target did not accept the connection.
     TARGET_REFUSED: Refused,
@@ -252,88 +256,89 @@ codes! {
     NODE_STOPPING: Refused,
     /// The circuit is closing.
     CIRCUIT_CLOSING: Refused,
-    /// The circuit ended before the tunnel opened on it.
+    /// The circuit closed before the tunnel was opened.
     CIRCUIT_LOST: Refused,
     /// No circuit to the target node was established in time.
     PATH_ABSENT: Refused,
-    /// No relay answered in time.
+    /// No relay responded in time.
     RELAY_SILENT: Refused,
-    /// The node holds no grant for the link.
+    /// The node has no grant for the link.
     GRANT_ABSENT: Refused,
-    /// A connection did not begin with the PROXY header that its sender is trusted to send.
+    /// A connection from a trusted PROXY protocol sender did not start with a valid PROXY header.
     HEADER_INVALID: Refused,
 
-    // Of the control plane.
-    /// The node that was asked knows of no leader with a majority of the control nodes. Nothing was changed.
+    // Control plane errors.
+    /// The node that received the request does not know of a leader that has a quorum of control nodes. Nothing was
+    /// changed.
     NO_LEADER: Unreachable,
-    /// It is not known whether the command took effect; it may still do so.
+    /// It is unknown whether the command took effect. It may still take effect later.
     OUTCOME_UNKNOWN: TimedOut,
-    /// There was no answer in time.
+    /// The request timed out.
     TIMED_OUT: TimedOut,
-    /// Too many changes wait for the control plane.
+    /// Too many changes are queued for the control plane.
     CONTROL_BUSY: Failed,
     /// Raft has stopped on this control node.
     CONTROL_STOPPED: Unreachable,
     /// The leader's clock is far ahead of the clocks of the other control nodes.
     CONTROL_CLOCK_AHEAD: Refused,
-    /// The control node could not confirm in time that its state is current.
+    /// The control node timed out while confirming that its state is up to date.
     CONTROL_READ_TIMEOUT: Unreachable,
-    /// The change is larger than the control plane accepts.
+    /// The change exceeds the control plane's size limit.
     CONTROL_COMMAND_TOO_LARGE: Refused,
-    /// The options of the control plane are invalid.
+    /// The control plane options are invalid.
     CONTROL_OPTIONS_INVALID: NotHere,
-    /// The control plane's log and state on this disk contradict each other.
+    /// The control plane's log and state on this disk are inconsistent.
     CONTROL_LOG_CORRUPT: NotHere,
-    /// This node belongs to a control plane already.
+    /// This node already belongs to a control plane.
     CONTROL_ALREADY_FOUNDED: Refused,
-    /// Another change of the control plane's members is under way.
+    /// Another control plane membership change is in progress.
     CONTROL_CHANGE_IN_PROGRESS: Refused,
-    /// The control plane did not accept the change of its members.
+    /// The control plane rejected the membership change.
     CONTROL_CHANGE_REFUSED: Refused,
     /// The node is the only voting control node.
     CONTROL_LAST_VOTER: Refused,
-    /// The cluster has the maximum number of voting control nodes.
+    /// The cluster has reached its limit of voting control nodes.
     CONTROL_TOO_MANY_VOTERS: Refused,
-    /// The cluster has the maximum number of control nodes.
+    /// The cluster has reached its limit of control nodes.
     CONTROL_TOO_MANY_MEMBERS: Refused,
-    /// The control node has not caught up with the log, so with a vote it would delay every decision.
+    /// The control node has not caught up with the log. As a voter, it would delay every change.
     CONTROL_LEARNER_BEHIND: Refused,
     /// No other control node can take over as leader.
     CONTROL_NO_SUCCESSOR: Refused,
-    /// Too few control nodes answer to decide anything.
+    /// Too few control nodes are reachable to form a quorum.
     CONTROL_NO_QUORUM: Unreachable,
-    /// Too few control nodes would answer after the change.
+    /// After the change, too few control nodes would be reachable to form a quorum.
     QUORUM_WOULD_BE_LOST: Refused,
     /// The node is not a member of the control plane.
     CONTROL_NOT_A_MEMBER: Refused,
-    /// The node that was asked is not a control node.
+    /// The node that received the request is not a control node.
     NOT_CONTROL: NotHere,
-    /// The control node may not sign or issue certificates yet.
+    /// The control node is not yet authorized to sign or to issue certificates.
     NOT_CERTIFIED: NotHere,
     /// The certificate authority belongs to another cluster.
     AUTHORITY_FOREIGN: Refused,
-    /// The control node may not recover the cluster alone, since other control nodes may still exist.
+    /// The control node is not allowed to recover the cluster on its own, because other control nodes may still exist.
     RECOVERY_REFUSED: Refused,
-    /// A control node is re-enrolled only on an empty disk, while it is down and other control nodes run.
+    /// A control node can only be re-enrolled on an empty disk, while it is down and other control nodes are running.
     REENROLL_CONTROL: Refused,
-    /// The command that re-enrols a node was run on another host than the node's.
+    /// The re-enrollment command was run on a host other than the node's own host.
     REENROLL_OTHER_HOST: Refused,
 
-    // Of requests that control nodes forward to other nodes.
+    // Errors in requests that control nodes forward to other nodes.
     /// The node is not connected to any control node.
     CONTROL_UNREACHABLE: Unreachable,
-    /// The node did not answer, or no control node is connected to it.
+    /// The node did not respond, or is not connected to any control node.
     NODE_SILENT: Unreachable,
-    /// The node serves no API.
+    /// The node does not serve an API.
     NO_API: NotHere,
     /// This request is not allowed from another node.
     REMOTE_NOT_ALLOWED: Refused,
-    /// Too many requests to other nodes are under way.
+    /// Too many requests to other nodes are in progress.
     REMOTE_BUSY: NotHere,
-    /// The node gave an unexpected answer.
+    /// The node sent an unexpected response.
     REMOTE_ANSWER_UNEXPECTED: Refused,
 
-    // Of sessions and of a node's actors.
+    // Session and actor errors.
     /// The node has no link with the other node yet.
     PEER_UNKNOWN: NotFound,
     /// The relay has not accepted the node's session yet.
@@ -342,21 +347,21 @@ codes! {
     ACTOR_BUSY: Refused,
     /// An actor is not running.
     ACTOR_DOWN: Refused,
-    /// An actor was restarted while the request was under way.
+    /// An actor was restarted while the request was in progress.
     ACTOR_STALE: Refused,
-    /// An actor had more results waiting than it can have requested, which is a defect.
+    /// An actor had more pending results than it could have requested. This is a bug.
     ACTOR_OVERFLOW: Refused,
-    /// An actor has reached its limit of tasks, timers or waiting requests.
+    /// An actor has reached its limit of tasks, timers or pending requests.
     ACTOR_TOO_MANY: Refused,
-    /// An actor stopped before it answered.
+    /// An actor stopped before it responded.
     ACTOR_ENDED: Refused,
-    /// An actor did not answer in time.
+    /// An actor did not respond in time.
     ACTOR_TIMEOUT: Refused,
 
-    // Of certificates, keys and signatures. Another control node's own certificate may be valid.
+    // Certificate, key and signature errors. A different control node may have a valid certificate.
     /// A certificate chain has too few or too many certificates.
     CERTIFICATE_CHAIN_LENGTH: Refused,
-    /// A certificate is too large to be read.
+    /// A certificate exceeds the size limit.
     CERTIFICATE_TOO_LARGE: Refused,
     /// A certificate is malformed.
     CERTIFICATE_MALFORMED: NotHere,
@@ -368,13 +373,13 @@ codes! {
     CERTIFICATE_FOREIGN: NotHere,
     /// A certificate was revoked.
     CERTIFICATE_REVOKED: NotHere,
-    /// A certificate chain has more issuers than are allowed.
+    /// A certificate chain has too many issuers.
     CERTIFICATE_PATH_TOO_LONG: Refused,
-    /// An issuer's certificate was presented where a node's is expected, or the other way round.
+    /// An issuer certificate was presented where a node certificate is expected, or vice versa.
     CERTIFICATE_ISSUER_FLAG: Refused,
     /// A certificate was issued for a different purpose.
     CERTIFICATE_USAGE: Refused,
-    /// A certificate names a node that its issuer may not certify.
+    /// A certificate is for a node that its issuer is not allowed to certify.
     CERTIFICATE_NAME_CONSTRAINT: Refused,
     /// A certificate could not be written.
     CERTIFICATE_UNWRITABLE: NotHere,
@@ -390,13 +395,13 @@ codes! {
     CONTENT_MALFORMED: Refused,
     /// Signed content does not match its header.
     CONTENT_MISMATCH: Refused,
-    /// The token is malformed, usually because only a part of it was copied.
+    /// The token is malformed, usually because it was not copied completely.
     TOKEN_MALFORMED: Refused,
-    /// The joining node does not hold the token's secret.
+    /// The joining node does not have the token's secret.
     TOKEN_PROOF_INVALID: Refused,
-    /// The passphrase of the authority file is wrong.
+    /// The passphrase for the authority file is wrong.
     AUTHORITY_PASSPHRASE: Refused,
-    /// The authority file is damaged.
+    /// The authority file is corrupt.
     AUTHORITY_FILE_DAMAGED: Refused,
     /// The file is not an authority file.
     AUTHORITY_FILE_FOREIGN: Refused,
@@ -407,65 +412,67 @@ codes! {
     /// A certificate cannot be issued for this subject.
     SUBJECT_INVALID: Refused,
 
-    // Of the store of the node that was asked.
-    /// Reading from or writing to the disk failed.
+    // Storage errors on the node that received the request.
+    /// A disk read or write failed.
     STORE_DISK_FAILED: NotHere,
     /// The node's database was closed after a failure.
     STORE_CLOSED: NotHere,
-    /// A file in the data directory is damaged.
+    /// A file in the data directory is corrupt.
     STORE_CORRUPT: NotHere,
     /// A file in the data directory does not belong to this node.
     STORE_FOREIGN_FILE: NotHere,
     /// A file is missing from the data directory.
     STORE_FILE_MISSING: NotHere,
-    /// The disk does not keep up with the writes.
+    /// The disk cannot keep up with the writes.
     STORE_BUSY: NotHere,
     /// An entry is too large to be stored.
     STORE_TOO_LARGE: NotHere,
     /// An entry would leave a gap in the Raft log.
     STORE_OUT_OF_ORDER: NotHere,
 
-    // Of updates.
-    /// No update has been started, or it has ended.
+    // Update errors.
+    /// No update is in progress.
     UPDATE_NONE: Refused,
-    /// An update is running or has stopped halfway, and this has to wait for its end.
+    /// An update is running or has stopped partway. The command cannot run until that update is finished.
     UPDATE_UNDER_WAY: Refused,
-    /// The archives or options do not make an update, or no node can take part in one.
+    /// The archives or options are not valid for an update, or no node can be updated.
     UPDATE_INVALID: Refused,
-    /// A control node is two or more minor versions behind the release, or cannot be updated to its minor version.
+    /// A control node is two or more minor versions behind the release, or cannot be updated to the release's minor
+    /// version.
     UPDATE_CONTROL_BEHIND: Refused,
-    /// The update was confirmed or the format level has risen, so the previous release cannot be restored.
+    /// The previous release cannot be restored, because the update was confirmed or the format level was raised.
     UPDATE_FINAL: Refused,
-    /// The update has reached a control node, so it must be completed or restored and cannot be abandoned.
+    /// The update cannot be abandoned, because it has already reached a control node. Complete it, or restore the
+    /// previous release.
     RELAY_UPDATE_COMMITTED: Refused,
 
     /// The cluster's format level is too low for the command, or cannot be raised yet.
     LEVEL_TOO_LOW: Refused,
-    /// The cluster or its data has a format level that a node's release cannot read.
+    /// A node's release does not support the format level of the cluster or its data.
     LEVEL_UNSUPPORTED: Refused,
 
-    // Of the archives of releases.
-    /// The node's `update.keys` does not have the key that has signed the archive.
+    // Release archive errors.
+    /// The archive was signed with a key that is not in the node's `update.keys`.
     RELEASE_KEY_UNKNOWN: Refused,
     /// The signature is missing or malformed, or does not match the archive.
     RELEASE_SIGNATURE_INVALID: Refused,
-    /// The file is cut off, damaged, or not the archive of a release.
+    /// The file is truncated, corrupt, or not a release archive.
     RELEASE_DAMAGED: Refused,
-    /// The archive is for another architecture than the node's, or two archives are for the same one.
+    /// The archive does not match the node's architecture, or two archives are for the same architecture.
     RELEASE_ARCHITECTURE: Refused,
-    /// The release is older than the one that the node runs.
+    /// The release is older than the node's current release.
     RELEASE_OLDER: Refused,
-    /// The node's disk has too little free space for the release.
+    /// The node does not have enough free disk space for the release.
     RELEASE_NO_SPACE: Refused,
-    /// The release's program failed its trial run, or did not become healthy. The node runs its previous program.
+    /// The new binary failed its trial run, or did not become healthy. The node is running its previous binary.
     RELEASE_NOT_STARTING: Refused,
-    /// The node could not hand over to the release now, and still runs its previous program.
+    /// The node had to defer the handover to the new release, and is still running its previous binary.
     RELEASE_DEFERRED: Refused,
-    /// The node could not get the archive, or too few control nodes have it.
+    /// The node could not download the archive, or too few control nodes have it.
     RELEASE_UNAVAILABLE: NotHere,
-    /// The node has no previous release to go back to.
+    /// The node has no previous release to roll back to.
     RELEASE_NO_PREVIOUS: Refused,
 
-    /// Another node sent a code that this release does not know.
+    /// Another node sent a code that this release does not recognize.
     OTHER: Refused,
 }

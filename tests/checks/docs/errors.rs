@@ -71,10 +71,10 @@ fn the_reference_of_codes_is_current() {
         let row = (code.kind().exit_status().to_string(), meaning(*code, &lines));
         assert!(errors.codes.insert(code.to_string(), row).is_none(), "{LIST}: {code} has its doc comment already");
     }
-    let mut page = Page::new("Error and problem codes", "the program's codes and their descriptions");
+    let mut page = Page::new("Error and problem codes", "the codes and their descriptions in the source code");
     page.paragraph(
-        "A code keeps its meaning from release to release, while the message beside it may change. Scripts should \
-         compare codes. The message names the cause, and the hint after it names the next step.",
+        "Codes are stable across releases, but messages can change, so scripts should match on the code. The message \
+         describes the cause, and the hint that follows it suggests what to do next.",
     );
     page.contents(sections.iter().map(|section| section.title.as_str()));
     for Section { title, introduction, codes } in sections {
