@@ -1,24 +1,24 @@
-//! Every bound of the system and its reason: queues, buffers, retries and waits. One file a subject, all of them used
-//! by their names alone:
+//! The system's limits on queues, buffers, retries and timeouts, and the reasons for them. There is one file per topic,
+//! and all constants are re-exported from this module:
 //!
-//! - `archive`: the archives of releases: their sizes, how they are passed on, and what a node keeps
-//! - `circuit`: circuits: timeouts, probes, the resend buffer, and the socket under them
+//! - `archive`: size, distribution and retention of release archives
+//! - `circuit`: circuit timeouts, probes, the resend buffer and the underlying socket
 //! - `connection`: connections and requests between two nodes
 //! - `console`: the console, traces and configuration
-//! - `credit`: how far a flow may be ahead of its reader, and what all flows of a node may hold
-//! - `fleet`: what the fleet agrees on, and what its nodes report
-//! - `flow`: flows: how they open, what they hold, and how they are measured
-//! - `handover`: how flows detach for a reload, and attach again
-//! - `lane`: lanes: which flows get one, what they hold, and when they are given up
-//! - `overload`: when a node counts as late, how much longer it then waits, and how often it retries
+//! - `credit`: flow control windows and the buffer budget of a node
+//! - `fleet`: the cluster state and node reports
+//! - `flow`: opening, buffering and measuring flows
+//! - `handover`: detaching and reattaching flows during a reload
+//! - `lane`: which flows get a lane, how much it buffers, and when it is closed
+//! - `overload`: detecting lag, extending timeouts and limiting retries
 //! - `raft`: the Raft group
-//! - `recovery`: backups, restores and re-enrolment
-//! - `relay`: what a relay serves and forwards
-//! - `session`: a node's sessions, and how it dials
-//! - `splice`: the byte path of balancers, and PROXY headers
-//! - `spread`: the circuits of a pair, the relays that take its new connections, and those that refuse
-//! - `store`: what is kept on a disk, and clocks
-//! - `trust`: certificates, the authority, and joining
+//! - `recovery`: backups, restores and re-enrollment
+//! - `relay`: a relay's sessions, requests and forwarding
+//! - `session`: a node's relay sessions, reconnects and TCP fallback
+//! - `splice`: the data path of balancers, and PROXY headers
+//! - `spread`: spreading connections over circuits and relays, and backing off from relays that reject them
+//! - `store`: on-disk storage and clocks
+//! - `trust`: certificates, the authority and joining
 
 mod archive;
 mod circuit;

@@ -1,82 +1,88 @@
-//! Every bound of a copy, with its reason.
+//! The limits that apply to copying data, and the reasons for them.
 
 use std::time::Duration;
 
 /// The unit in which files are compared and sent.
 pub(crate) const BLOCK: u64 = 64 << 10;
 pub(crate) const SECOND: i64 = 1_000_000_000;
-/// A file may change again without a new stamp: within one tick of its file system, or by an asynchronous write.
+/// How long after a change a file can change again without getting a new stamp, either within one tick of the file
+/// system's clock or through an asynchronous write.
 pub(crate) const YOUNG: i64 = 2 * SECOND;
-/// A move has no later copy that would mend a missed write, so it reads again what has changed within this time.
+/// A move rereads files that changed within this time, because there is no later copy to pick up a missed write.
 pub(crate) const MOVE_DOUBT: i64 = 3600 * SECOND;
-/// A clock that is set back by less than this cannot repeat a stamp that was no longer young.
+/// Largest backward clock step that is tolerated. A smaller step cannot repeat a stamp that was already too old to
+/// count as young.
 pub(crate) const CLOCK_STEP_MAX: i64 = SECOND;
 
-/// What Linux allows.
+/// Maximum lengths of a path and of a file name on Linux.
 pub(crate) const PATH_BYTES_MAX: usize = 4095;
 pub(crate) const NAME_BYTES_MAX: usize = 255;
-/// What ext4 allows.
+/// Maximum file size on ext4.
 pub(crate) const FILE_BYTES_MAX: u64 = (16 << 40) - 4096;
-/// The extended attributes of one file must fit into a frame.
+/// Maximum size of one file's extended attributes, which must fit in a frame.
 pub(crate) const ATTRIBUTES_BYTES_MAX: usize = 256 << 10;
 
-/// A batch ends when its operations or its blocks have this size: large enough to make a thread's job worthwhile.
+/// A batch is complete when its operations or its blocks reach these sizes, which are large enough to be worth a job on
+/// a thread.
 pub(crate) const BATCH_HEAD_BYTES: usize = 128 << 10;
 pub(crate) const BATCH_BYTES: usize = 1 << 20;
-/// A batch and the largest operation that may end it.
+/// Maximum sizes of a frame's head and body. They hold a batch plus the largest operation that can complete it.
 pub(crate) const HEAD_BYTES_MAX: usize = 512 << 10;
 pub(crate) const BODY_BYTES_MAX: usize = BATCH_BYTES + BLOCK as usize;
 
-/// About how much memory the index takes for a file, apart from its path, and for a block.
+/// Approximate memory that the index uses per file, excluding its path, and per block.
 pub(crate) const ENTRY_WEIGHT: u64 = 320;
 pub(crate) const BLOCK_WEIGHT: u64 = 48;
-/// No workload and no peer makes an index larger: two million files, or a terabyte.
+/// Maximum size of an index, for any workload or peer. This is enough for two million files, or a terabyte.
 pub(crate) const INDEX_WEIGHT_MAX: u64 = 1 << 30;
-/// A standby may list this much more than twice what the owner has.
+/// A standby's listing may be twice the size of the owner's index, plus this allowance.
 pub(crate) const LISTING_WEIGHT_SPARE: u64 = 64 << 20;
 
-/// What a thread reads in one job. It takes milliseconds, so a pause ends on time.
+/// Amount that a thread reads in one job. A job takes milliseconds, so a pause ends on time.
 pub(crate) const JOB_BYTES: u64 = 2 << 20;
-/// Two cores stay busy while the oldest job's result is used.
+/// Maximum number of concurrent jobs. This keeps two cores busy while the result of the oldest job is processed.
 pub(crate) const JOBS_MAX: usize = 3;
-/// Opening a file takes about as long as hashing this much.
+/// Cost of opening a file, expressed as the number of bytes that can be hashed in about the same time.
 pub(crate) const OPEN_COST: u64 = 32 << 10;
-/// Beyond this number of files, one sync of their file system is cheaper than a flush of the device for each.
+/// Maximum number of files that are synced individually. Above this, one sync of the file system is cheaper than a
+/// device flush per file.
 pub(crate) const SINGLE_SYNCS_MAX: usize = 128;
 
-/// Passes before the last. Each must be a quarter smaller than the one before, so more would gain little.
+/// Maximum number of passes before the final pass. Each pass must be a quarter smaller than the previous pass, so more
+/// would gain little.
 pub(crate) const PASSES_MAX: usize = 6;
-/// After a pass this small, another would not shorten the pause.
+/// After a pass this small, another pass would not shorten the pause.
 pub(crate) const SMALL_PASS: u64 = 4 << 20;
-/// The start of the spool is memory, so that most copies write no block on the owner's disk.
+/// Size of the in-memory part of the spool, so that most copies write no blocks to the owner's disk.
 pub(crate) const SPOOL_MEMORY: u64 = 16 << 20;
-/// More than any pause of a few seconds can write.
+/// Maximum size of the spool. This is more than can be written during a pause of a few seconds.
 pub(crate) const SPOOL_BYTES_MAX: u64 = 8 << 30;
 
-/// The part of a file system that stays free for the programs that run there.
+/// Fraction of a file system that is kept free for the programs that use it, and the upper bound on that reserve.
 pub(crate) const RESERVE_DIVISOR: u64 = 20;
 pub(crate) const RESERVE_BYTES_MAX: u64 = 2 << 30;
-/// Others write too, so the free space is asked again after this much.
+/// Free space is checked again after this many bytes, because other programs also write to the disk.
 pub(crate) const ROOM_STEP: u64 = 4 << 20;
-/// What a name and the rest of its last page take on a disk.
+/// Disk space used by a file's name and the unused rest of its last page.
 pub(crate) const ENTRY_ROOM: u64 = 4096;
-/// A first copy is written back in steps of this size, so that the disk works while the network does.
+/// Interval at which a first copy is flushed to disk, so that disk writes overlap with the network transfer.
 pub(crate) const WRITE_BACK_BYTES: u64 = 256 << 20;
-/// The same for one file of any copy. It divides the 16 MiB of a segment of PostgreSQL's log.
+/// Interval at which a single file in any copy is flushed to disk. It evenly divides a 16 MiB PostgreSQL WAL segment.
 pub(crate) const WRITE_BEHIND_BYTES: u64 = 4 << 20;
 
-/// What a file system allocates at a time.
+/// The allocation unit of a file system.
 pub(crate) const PAGE: u64 = 4096;
-/// How many files with the same first block are compared with a new one, to find the one that was renamed.
+/// Maximum number of files with the same first block that are compared with a new file to detect a rename.
 pub(crate) const RENAME_CANDIDATES_MAX: usize = 16;
-/// So many renames with the longest paths still fit into one message.
+/// Number of renames that fit in one message, even with maximum-length paths.
 pub(crate) const RENAMES_PER_MESSAGE: usize = 48;
 
-/// Earlier copies that are not held give way when the vault has this many times the size of the data.
+/// Earlier copies that are not held are dropped when the vault reaches this multiple of the data's size.
 pub(crate) const EARLIER_ROOM_FACTOR: u64 = 2;
-/// Each held copy is in every report, and may take the room of the whole data.
+/// Maximum number of held copies. Each is listed in every report, and may use as much disk space as all of the data.
 pub(crate) const HELD_MAX: usize = 8;
-/// Above these, a root has lost most of its data if either its size or its number of files has halved.
+/// Above these thresholds, a root is considered to have lost most of its data if either its size or its number of files
+/// has halved.
 pub(crate) const DELETION_BYTES_MIN: u64 = 1 << 20;
 pub(crate) const DELETION_FILES_MIN: u64 = 100;
 /// Below this many files, routine maintenance may rewrite or remove nearly all of them. SQLite has three per database.
@@ -85,26 +91,26 @@ pub(crate) const MANY_FILES: u64 = 20;
 pub(crate) const UNCHANGED_FILES_DIVISOR: u64 = 10;
 /// How many copies from before routine shrinking are kept. Redis may compact its files many times a day.
 pub(crate) const BEFORE_SHRINKAGE_MAX: usize = 3;
-/// What a host copies into its vault before it becomes the owner. That delays a move by about a minute.
+/// Maximum amount that a host copies into its vault before it becomes the owner. This delays a move by about a minute.
 pub(crate) const COMPLETED_BYTES_MAX: u64 = 8 << 30;
 /// How long the loss of an incomplete held copy is reported. There is nothing to fix, and no copy left to release.
 pub(crate) const INCOMPLETE_REPORTED_FOR: Duration = Duration::from_hours(24);
-/// So many hashes, or locations of blocks, fit into one message.
+/// Number of hashes, or of block locations, that fit in one message.
 pub(crate) const HASHES_PER_FRAME: usize = 8_192;
 pub(crate) const LOCATIONS_PER_MESSAGE: usize = 8_192;
-/// The links that lead out of the data go into reports.
+/// Limits on the symbolic links that point outside the data, which are listed in reports.
 pub(crate) const OUTWARD_LINKS_MAX: usize = 32;
 pub(crate) const LINK_TEXT_CHARS_MAX: usize = 200;
 
-/// Frames that wait in each direction, which lets disks and the network work at once.
+/// Maximum number of frames queued in each direction. The queue lets the disks and the network work concurrently.
 pub(crate) const FRAMES_QUEUED_MAX: usize = 4;
-/// A host that works on its files says so this often.
+/// Keepalive interval of a host that is busy with its files.
 pub(crate) const ALIVE_EVERY: Duration = Duration::from_secs(5);
-/// Longer than a change of relay, and than several lost keepalives.
+/// Timeout for an unresponsive peer. This is longer than a relay failover, and longer than several lost keepalives.
 pub(crate) const SILENCE_MAX: Duration = Duration::from_secs(30);
-/// How long a peer may only say that it is alive: enough to hash the largest data on a slow disk.
+/// How long a peer may send nothing but keepalives. This is enough to hash the largest supported data on a slow disk.
 pub(crate) const STALL_MAX: Duration = Duration::from_hours(6);
-/// How long the last frame may take to arrive.
+/// Timeout for the last frame to arrive.
 pub(crate) const CLOSING_MAX: Duration = Duration::from_secs(5);
-/// A peer's sentence goes into reports and logs.
+/// Maximum length of a message text from a peer, which is included in reports and logs.
 pub(crate) const SENTENCE_CHARS_MAX: usize = 500;

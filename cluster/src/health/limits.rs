@@ -1,55 +1,62 @@
-//! Every bound of mesh health and its reason.
+//! The limits for mesh health checks, and the reasons for them.
 
 use core::time::Duration;
 
 pub use crate::deprecated::in_health_limits::*;
 
-/// The most health-checked servers in a cluster. A checker probes all of them, and every node keeps their routes.
+/// Maximum number of health-checked servers in a cluster. A checker probes all servers, and every node stores their
+/// routes.
 pub const SERVERS_MAX: usize = 1_000;
 
-/// The most routes that one server belongs to. A web server has a route for each of its sites.
+/// Maximum number of routes per server. A web server has one route for each of its sites.
 pub const ROUTES_PER_SERVER_MAX: usize = 256;
 
-/// The most routes that one server belongs to while the cluster is at format level 1.
+/// Maximum number of routes per server while the cluster is at format level 1.
 pub const ROUTES_PER_SERVER_AT_LEVEL_1_MAX: usize = 8;
 
-/// The most entries of all routes together, where a server counts once for each of its routes. Every node's snapshot
-/// lists them.
+/// Maximum number of entries across all routes, where a server counts once for each of its routes. The entries are
+/// included in every node's snapshot.
 pub const ROUTE_ENTRIES_MAX: usize = 8_000;
 
-/// Independent probers that must fail before DNS address records leave out a server that no prober reaches (MH-27). A
-/// single prober could be compromised.
+/// Number of independent probers that must fail before a server that no prober can reach is omitted from DNS address
+/// records (MH-27). A single prober could be compromised.
 pub const UNREACHED_PROBERS_MIN: usize = 2;
 
-/// The most addresses of one server that are judged each by itself: as many as a node keeps of a name (MH-28).
+/// Maximum number of addresses per server whose health is evaluated individually. This is as many addresses as a node
+/// keeps for one name (MH-28).
 pub const ADDRESSES_PER_SERVER_MAX: usize = 16;
 
-/// The most such addresses in a node's report, where they take up to 40 KiB. Further servers are judged as a whole.
+/// Maximum number of individually evaluated addresses in a node's report, where they take up to 40 KiB. Additional
+/// servers are evaluated as a whole.
 pub const ADDRESSES_PER_REPORT_MAX: usize = 2_000;
 
-/// Failures among a prober's last probes of a server from which that path counts as troubled. It is fewer than make a
-/// mark, so a prober with a fault of its own is known before its first mark, and until after its last.
+/// Number of failures among a prober's recent probes of a server at which that path is considered unreliable. This is
+/// below the threshold for a mark, so a faulty prober is recognized from before its first mark until after its last
+/// mark.
 pub const TROUBLE_FAILURES_MIN: usize = 2;
 
-/// The longest name, path or expected text of a probe, in bytes.
+/// Maximum length of a probe's name, path or expected text, in bytes.
 pub const PROBE_TEXT_BYTES_MAX: usize = 255;
 
-/// Up to this many nodes, every node probes every server. In larger clusters each server has a sample of probers.
+/// Maximum cluster size at which every node probes every server. In larger clusters, each server is probed by a sample
+/// of nodes.
 pub const EVERYONE_PROBES_MAX: usize = 30;
 
-/// The probers of each server in larger clusters. A quorum remains when half of them are down.
+/// Number of probers per server in larger clusters. A quorum remains even if half of the probers are down.
 pub const PROBERS: usize = 10;
 
-/// The probers from each zone in a server's sample, enough to detect that the server is blocked in that zone.
+/// Number of probers from each zone in a server's sample. This is enough to detect that the server is blocked in that
+/// zone.
 pub const PROBERS_PER_ZONE: usize = 3;
 
-/// A probe's timeout is the probe interval divided by this number. A client would have given up by then.
+/// A probe's timeout is the probe interval divided by this number. A client would have timed out by then.
 pub const PROBE_TIMEOUT_DIVISOR: u32 = 6;
 
-/// How late a probe may begin and still count. On a host that is later, a timeout may be the host's own fault (MH-12).
+/// How late a probe may start and still count. If a host lags more than this, a timeout may be the host's own fault
+/// (MH-12).
 pub const PROBE_LATE: Duration = Duration::from_secs(1);
 
-/// Failed local checks in a row after which a node reports that its own service is down (MH-10).
+/// Number of consecutive failed local checks after which a node reports that its own service is down (MH-10).
 pub const OWN_FAILURES: u32 = 3;
 
 /// How soon a newly added server is first probed.
@@ -58,68 +65,74 @@ pub const FIRST_PROBE_WITHIN: Duration = Duration::from_secs(3);
 /// How often the leader counts the probers' votes.
 pub const JUDGE_INTERVAL: Duration = Duration::from_secs(5);
 
-/// How long a new verdict may wait for those of other servers that fail at the same moment, so that clients see a
-/// single change. It is a percentage of the time for which a probe's result counts.
+/// How long a new verdict may wait for the verdicts on other servers that fail at the same time, so that clients see a
+/// single change. It is a percentage of the time for which a probe result is valid.
 pub const VERDICT_HOLD_PERCENT: u32 = 66;
 
 /// The window in which a server's removals from its routes are counted, to detect flapping.
 pub const HIDDEN_WINDOW: Duration = Duration::from_hours(1);
 
-/// The most removals from its routes that are counted for a flapping server. Each one lengthens the wait for its
-/// return, up to the number of probes that are kept.
+/// Maximum number of removals from its routes that are counted for a flapping server. Each removal lengthens the wait
+/// before the server is added back, up to the number of probes that are kept.
 pub const HIDDEN_MAX: usize = 5;
 
 /// How long a warning mark stays on a server after its cause has ended, so that a lossy path does not change the routes
 /// with each probe.
 pub const MARK_LASTS: Duration = Duration::from_mins(5);
 
-/// How long minor changes of a server's health, such as marks, wait after the last change. Each change goes to the log
-/// and to every node, and lossy paths cause many.
+/// Minimum time after the last change before a minor change in a server's health, such as a mark, is published. Each
+/// change goes to the log and to every node, and lossy paths cause many changes.
 pub const DETAILS_INTERVAL: Duration = Duration::from_mins(1);
 
-/// Changes of verdicts that are remembered with their evidence, at about 300 bytes each.
+/// Number of verdict changes that are kept with their evidence, at about 300 bytes each.
 pub const EVENTS_MAX: usize = 500;
 
-/// The longest text of evidence for a verdict or mark, in bytes.
+/// Maximum length of the evidence for a verdict or mark, in bytes.
 pub const EVIDENCE_BYTES_MAX: usize = 600;
 
-/// The longest error text that a prober reports for a probe, in bytes.
+/// Maximum length of the error that a prober reports for a probe, in bytes.
 pub const PROBE_ERROR_BYTES_MAX: usize = 120;
 
-/// A server's certificate that expires within this time is reported, which leaves time to renew it by hand.
+/// A server's certificate is reported if it expires within this time, which leaves time to renew it manually.
 pub const CERTIFICATE_ENDS_SOON: Duration = Duration::from_hours(14 * 24);
 
-/// Bounds of the histograms of probes, in milliseconds: from a server in the same rack to one that is about to time out.
+/// Bucket boundaries of the probe histograms, in milliseconds. They range from a server in the same rack to a server
+/// that is about to time out.
 pub const PROBE_BOUNDS_MS: [u64; 12] = [1, 2, 5, 10, 20, 50, 100, 200, 500, 1_000, 2_000, 5_000];
 
 /// How often the state of the health vote is recorded for its history.
 pub const FRAME_INTERVAL: Duration = Duration::from_secs(30);
 
-/// The recorded states of the health vote that are kept: two hours of history. Unchanged states share their memory.
+/// Number of recorded states of the health vote that are kept, which is two hours of history. Unchanged states share
+/// their memory.
 pub const FRAMES_MAX: usize = 240;
 
-/// How often an ingress node is probed. Three failures, their report and the vote then take less than 40 s.
+/// Probe interval for an ingress node. At this interval, three failures, their report and the vote take less than 40 s.
 #[doc(hidden)]
 pub const INGRESS_PROBE_INTERVAL: Duration = Duration::from_secs(10);
 
-/// The probers of an ingress node. Three that fail outweigh one that lies, and a node's cost does not grow with the fleet.
+/// Number of probers per ingress node. Three probers that report a failure outvote one that lies, and the cost per node
+/// does not grow with the cluster.
 pub(crate) const INGRESS_PROBERS: usize = 5;
 
-/// The most addresses of one ingress node: two of each family. It bounds what a node can make others probe.
+/// Maximum number of addresses per ingress node, two for each address family. This limits what a node can make other
+/// nodes probe.
 #[doc(hidden)]
 pub const NODE_ADDRESSES_MAX: usize = 4;
 
-/// The most addresses of one name of the ingress. Providers limit the records of a name, and clients try only a few.
+/// Maximum number of addresses per ingress host name. DNS providers limit the number of records per name, and clients
+/// try only a few.
 pub(crate) const NAME_ADDRESSES_MAX: usize = 64;
 
-/// How often an ingress node looks for its own public addresses, which rarely change.
+/// Interval at which an ingress node detects its own public addresses, which rarely change.
 #[doc(hidden)]
 pub const OWN_ADDRESSES_INTERVAL: Duration = Duration::from_mins(1);
 
-/// How long `health.dns_command` may run. A new leader waits as long before its first run, and needs that time anyway to
-/// find its predecessor dead.
+/// Timeout for `health.dns_command`. A new leader waits this long before it first runs the command, and needs that time
+/// anyway to detect that the previous leader is down.
 #[doc(hidden)]
 pub const DNS_COMMAND_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// The pause before a failed `health.dns_command` is repeated with the same addresses. It spares the provider's rate limit.
+/// Delay before a failed `health.dns_command` is retried with the same addresses, to stay within the provider's rate
+/// limit.
 pub(crate) const DNS_COMMAND_RETRY: Duration = Duration::from_secs(10);

@@ -1,209 +1,235 @@
-//! Circuits: timeouts, probes, the resend buffer, and the socket under them.
+//! Limits for circuits: timeouts, probes, the resend buffer and the underlying socket.
 
 use core::time::Duration;
 
-/// A circuit's QUIC packet at its largest: the least that QUIC allows. With 40 bytes of IPv6, 8 of UDP and 16 of
-/// our header, it fits an MTU of 1,280.
+/// Maximum size of a circuit's QUIC packet. This is the minimum that QUIC allows. With 40 bytes of IPv6 header, 8 of
+/// UDP header and 16 of Postroad header, the packet fits an MTU of 1,280.
 pub const CIRCUIT_PACKET_BYTES: u32 = 1_200;
 
-/// How often a circuit's driver may go on at once when it has more to send: quinn sends up to 20 datagrams a turn, and
-/// one read of a flow fills 48. They leave as one send, which fits 53 full ones.
+/// How many consecutive turns a circuit's driver may run while it has more to send. quinn sends up to 20 datagrams per
+/// turn, and one read from a flow fills 48. The datagrams go out in a single send, which holds 53 full datagrams.
 pub const DRIVER_TURNS: usize = 3;
 
-/// How long a removed circuit may still send, so that its connection's close packet leaves.
+/// How long a removed circuit may keep sending, so that its connection close packet goes out.
 pub const CIRCUIT_LINGER: Duration = Duration::from_millis(100);
 
-/// The tick of a circuit's failover while data is in flight: a tenth of the shortest silence that counts.
+/// Interval of a circuit's failover checks while data is in flight. This is a tenth of the minimum acknowledgement
+/// timeout.
 pub const CIRCUIT_TICK: Duration = Duration::from_millis(5);
 
-/// Packets that a circuit's end may receive before it acknowledges them at once; QUIC's default is one. Waiting lets the
-/// acknowledgement travel with the application's answer. The smallest congestion window has to grow with this number.
+/// Number of packets that a circuit's end may receive before it must acknowledge them immediately. QUIC's default is
+/// one. Delaying the acknowledgement lets it travel with the application's response. If this number is raised, the
+/// minimum congestion window must be raised too.
 pub const CIRCUIT_UNACKNOWLEDGED_PACKETS_MAX: u32 = 3;
 
-/// The shortest silence that makes a relay suspect. QUIC delays acknowledgements by up to 25 ms, so a lower limit
-/// flaps.
+/// Minimum time without acknowledgements before a relay is suspected of failure. QUIC delays acknowledgements by up to
+/// 25 ms, so a shorter timeout would cause flapping.
 pub const ACK_TIMEOUT_MIN: Duration = Duration::from_millis(50);
 
-/// A relay is suspect after this many round trips of silence: 1.5 flaps, more only prolongs the stall.
+/// Number of round trips without acknowledgements before a relay is suspected of failure. A value of 1.5 causes
+/// flapping, and a higher value only prolongs the stall.
 pub const ACK_TIMEOUT_ROUND_TRIPS: u32 = 3;
 
-/// The round trip assumed while none is measured.
+/// The round-trip time that is assumed until it has been measured.
 pub const CIRCUIT_ROUND_TRIP_UNKNOWN: Duration = Duration::from_millis(100);
 
-/// Minimum of unanswered probes before a silent relay is left. With 1 % loss on each of two hops there and two back,
-/// so many get lost together once in 270 million silences, of which busy flows have some each second. Measured loss
-/// never lowers it, since so few probes prove too little; a relay with more loss gets more probes.
+/// Minimum number of unanswered probes before a circuit fails over from an unresponsive relay.
+///
+/// With 1 % loss on each of the two hops in each direction, this many probes are all lost in one of 270 million silent
+/// periods, and busy flows have several such periods per second. Measured loss never lowers the number, because the
+/// sample of probes is too small. A relay with more loss gets more probes.
 pub const FAILOVER_LOST_PROBES_MIN: u8 = 6;
 
-/// The maximum, for a loss of 10 % and more: every further one prolongs the stall after a real failure.
+/// Maximum number of unanswered probes before a failover, used at 10 % loss or more. Each additional probe prolongs the
+/// stall after a real failure.
 pub const FAILOVER_LOST_PROBES_MAX: u8 = 8;
 
-/// Of a billion silences, how many may accuse a working relay: more probes are sent until it is less than that.
+/// Acceptable number of failovers from a working relay per billion silent periods. More probes are sent until the false
+/// positive rate is below this.
 pub const FAILOVER_FALSE_POSITIVES_PER_BILLION: u64 = 10;
 
-/// Probes over one relay in one silence, whatever it lasts.
+/// Maximum number of probes through one relay during one silent period, regardless of its length.
 pub const FAILOVER_PROBES_MAX: u8 = 32;
 
-/// Other relays that are probed during a silence as replacements: more than one, since one may be dead too.
+/// Number of other relays that are probed as replacements during a silent period. One is not enough, because it may
+/// also be down.
 pub const FAILOVER_CANDIDATES_PROBED: usize = 2;
 
-/// Over how many probes the share of lost ones is smoothed: about a minute of them.
+/// Number of probes over which the loss rate is smoothed, which is about a minute of probes.
 pub const PATH_PROBE_LOSS_SAMPLES: u64 = 64;
 
-/// How often the timeout may be doubled when probes contradict a silence: they come back while acknowledgements do
-/// not.
+/// Maximum factor by which the acknowledgement timeout grows. The timeout doubles when probes return but
+/// acknowledgements do not.
 pub const FAILOVER_BACKOFF_MAX: u32 = 8;
 
-/// How often in a row probes may contradict a silence before a relay that carries nothing but probes is left: about
-/// 0.8 s with a short round trip, in which QUIC has sent the same data again at least three times.
+/// How many times in a row probes may return without acknowledgements before the circuit leaves a relay that forwards
+/// only probes. With a short round trip, this takes about 0.8 s, during which QUIC retransmits the same data at least
+/// three times.
 pub const FAILOVER_CONTRADICTIONS_MAX: u32 = 5;
 
-/// Frames that must have been sent again during a silence for it to count: whatever is under way is retransmitted.
+/// Minimum number of frames that must be retransmitted during a silent period for it to count. Any data in flight would
+/// be retransmitted.
 pub const FAILOVER_RETRANSMISSIONS_MIN: u64 = 2;
 
-/// How long a relay that carried probes but no data is a last resort, the first time; doubled every further time. It
-/// may have been repaired, or it may be compromised.
+/// Initial time for which a relay that forwarded probes but no data is used only as a last resort. The time doubles on
+/// each repeat. The relay may have been repaired since, or it may be compromised.
 pub const SELECTIVE_DROP_PENALTY_MIN: Duration = Duration::from_mins(1);
 
-/// The longest time that a relay is a last resort for that: an hour does no harm where there are others.
+/// Maximum time for which a relay that drops data is used only as a last resort. An hour does no harm if there are
+/// other relays.
 pub const SELECTIVE_DROP_PENALTY_MAX: Duration = Duration::from_hours(1);
 
-/// The longest wait that lets packets of a slower path arrive before those of a faster one: half the difference of
-/// round trips around the earth.
+/// Maximum delay that lets packets on a slower path arrive before packets on a faster path. This is half the difference
+/// between round-trip times around the world.
 pub const REORDER_DELAY_MAX: Duration = Duration::from_millis(250);
 
-/// After a silence both relays get every packet, at most this long.
+/// Maximum time for which every packet is sent through both relays after a silent period.
 pub const DUPLICATE_SEND_MAX: Duration = Duration::from_secs(1);
 
-/// Channels of one circuit: more relays than a link's spread (8) and their replacements are never in use at once.
+/// Maximum number of channels per circuit. A circuit never uses more relays at once than a link's spread (8) plus their
+/// replacements.
 pub const CIRCUIT_CHANNELS_MAX: usize = 16;
 
-/// Circuits of one node: 500 nodes with 8 circuits each, and some more.
+/// Maximum number of circuits per node. This allows 8 circuits to each of 500 nodes, with some headroom.
 pub const CIRCUITS_MAX: usize = 4_096;
 
-/// A nearer relay must be nearer by this part of the present round trip, in percent (RP-12).
+/// Percentage of the current round-trip time by which another relay must be faster to count as nearer (RP-12).
 pub const NEARER_PERCENT: u32 = 30;
 
-/// A nearer relay must be nearer by this much too (RP-12).
+/// Absolute time by which another relay must also be faster to count as nearer (RP-12).
 pub const NEARER_DURATION: Duration = Duration::from_millis(5);
 
-/// How often a circuit that carries traffic probes its channels. A circuit at rest probes only those in doubt.
+/// Interval at which a circuit that carries traffic probes its channels. An idle circuit probes only the channels whose
+/// state is uncertain.
 pub const PATH_PROBE_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Rounds of probes after a circuit's channels or relay have changed, with or without traffic: enough for a median
-/// ([`PATH_PROBE_PAIRS`]) of rounds that all come after the change has settled.
+/// Number of probe rounds after a circuit's channels or relay change, even without traffic. This is enough to take a
+/// median ([`PATH_PROBE_PAIRS`]) only from rounds after the change has settled.
 pub const PATH_PROBE_ROUNDS_AFTER_CHANGE: u8 = 16;
 
-/// How often a circuit at rest probes a channel in doubt before the pauses begin to double: enough to find out whether its
-/// relay is too small.
+/// Number of probes that an idle circuit sends on an uncertain channel before exponential backoff starts. This is
+/// enough to detect a relay that drops full-size packets.
 pub const PATH_PROBES_BEFORE_BACKOFF: u32 = 8;
 
-/// The longest pause between such probes. Traffic ends the pause, and a relay that restarts gets a new channel at once.
+/// Maximum backoff between an idle circuit's probes. Traffic ends the backoff, and a relay that restarts gets a new
+/// channel immediately.
 pub const PATH_PROBE_BACKOFF_MAX: Duration = Duration::from_secs(32);
 
-/// The size of a probe that only measures the round trip: its number, and room for the peer's tag.
+/// Size of a probe that only measures the round-trip time. It holds the probe's number and space for the peer's tag.
 pub const PATH_PROBE_BARE_BYTES: u32 = 16;
 
-/// Quick probes on a channel that is new or has missed one.
+/// Number of probes in a burst, which is sent on a channel that is new or has missed a probe.
 pub const PATH_PROBE_BURST: u8 = 5;
 
-/// A circuit without a relay skips quick probes while a channel has this many under way. Their answers may be waiting in
-/// the queue of a slow uplink, which further probes would fill.
+/// A circuit without a relay skips burst probes while a channel has this many probes outstanding. The responses may be
+/// queued on a slow uplink, and more probes would fill that queue.
 pub const PATH_PROBES_AWAITED_MAX: usize = 3;
 
-/// The distance between quick probes.
+/// Interval between the probes of a burst.
 pub const PATH_PROBE_BURST_INTERVAL: Duration = Duration::from_millis(100);
 
-/// A probe counts as lost after three round trips, and not before this.
+/// Minimum probe timeout. Otherwise, a probe counts as lost after three round trips.
 pub const PATH_PROBE_TIMEOUT_MIN: Duration = Duration::from_millis(100);
 
-/// A probe counts as lost after this while the round trip is unknown.
+/// Probe timeout while the round-trip time is unknown.
 pub const PATH_PROBE_TIMEOUT_UNKNOWN: Duration = Duration::from_secs(1);
 
-/// A probe counts as lost after this at the latest, and a later answer is ignored: three rounds.
+/// Maximum probe timeout, equal to three probe rounds. Later responses are ignored.
 pub const PATH_PROBE_TIMEOUT_MAX: Duration = Duration::from_secs(3);
 
-/// Answered rounds of probes whose median is a relay's usual round trip.
+/// Number of answered probe rounds whose median is used as a relay's typical round-trip time.
 pub const PATH_PROBE_PAIRS: usize = 7;
 
-/// The circuit's relay is given up after this many lost probes in a row, about 0.6 s after the first of them.
+/// Number of consecutive lost probes after which a circuit leaves its relay. This happens about 0.6 s after the first
+/// lost probe.
 pub const PATH_PROBE_MISSES_MAX: u32 = 5;
 
-/// The size of probes where the circuit's own never comes back: with our header, that of a session's packets.
+/// Probe size for paths on which full-size probes never return. With our header, this is the size of a session's
+/// packets.
 pub const PATH_PROBE_SMALL_BYTES: u32 = 1_184;
 
-/// A relay is too small for a circuit's packets after this many probes of full size were lost while small ones came
-/// back; one or two may just be lost.
+/// Number of full-size probes that must be lost, while small probes return, to conclude that a relay cannot carry a
+/// circuit's packets. One or two could be random loss.
 pub const PATH_PROBE_FULL_MISSES: u8 = 3;
 
-/// Probes of a peer answered over one channel in a second; its own rounds and bursts stay under it.
+/// Maximum number of a peer's probes that are answered per channel per second. Regular rounds and bursts stay below
+/// this rate.
 pub const PATH_PROBE_ANSWERS_PER_SECOND: u32 = 400;
 
-/// Claims of a newer path checked in a second and circuit: each costs an HMAC, and a guess has 32 bits to hit.
+/// Maximum number of claims of a newer path that a circuit verifies per second. Each costs an HMAC, and a guess must
+/// match 32 bits.
 pub const PATH_CHECKS_PER_SECOND: u32 = 1_000;
 
-/// Datagrams that a circuit's resend buffer keeps whatever their age.
+/// Number of datagrams that a circuit's resend buffer keeps regardless of their age.
 pub const RESEND_BUFFER_DATAGRAMS_MIN: usize = 64;
 
-/// Bytes that a circuit's resend buffer keeps at most: what 1 Gbit/s sends in 60 ms of silence.
+/// Maximum size of a circuit's resend buffer. This holds 60 ms of unacknowledged data at 1 Gbit/s.
 pub const RESEND_BUFFER_BYTES_MAX: usize = 8 << 20;
 
-/// How long a circuit's resend buffer keeps datagrams beyond four round trips.
+/// How long a circuit's resend buffer keeps datagrams, in addition to four round trips.
 pub const RESEND_BUFFER_AGE: Duration = Duration::from_millis(200);
 
-/// Minimum of datagrams sent again in a millisecond: about 190 Mbit/s, a burst that every network can handle.
+/// Minimum number of datagrams that are resent per millisecond. This is about 190 Mbit/s, a burst that any network can
+/// handle.
 pub const RESEND_DATAGRAMS_PER_MS: usize = 20;
 
-/// Datagrams that wait inside a node's socket because one received buffer held packets of several circuits.
+/// Maximum number of datagrams queued in a node's socket because one receive buffer contained packets for several
+/// circuits.
 pub const SOCKET_QUEUE_DATAGRAMS: usize = 1_024;
 
-/// Events of circuits that wait for the actors.
+/// Maximum number of circuit events queued for the actors.
 pub const CIRCUIT_EVENTS: usize = 1_024;
 
-/// How long a socket pauses after an error of the network, so that a failing one does not spin.
+/// How long a socket pauses after a network error, to avoid a busy loop.
 pub const SOCKET_RETRY: Duration = Duration::from_millis(10);
 
-/// Open application streams of one circuit.
+/// Maximum number of open application streams per circuit.
 pub const FLOWS_PER_CIRCUIT: u32 = 20_000;
 
-/// Bytes that one circuit may have sent and not yet acknowledged, over all its flows.
+/// Maximum number of unacknowledged bytes per circuit, across all its flows.
 pub const CIRCUIT_SEND_WINDOW_BYTES: u64 = 16 << 20;
 
-/// The first congestion window of a circuit and after each move: some 55 packets, what large sites send at once.
+/// A circuit's initial congestion window, which also applies after each move. This is about 55 packets, the amount that
+/// large websites send at once.
 pub const CIRCUIT_FIRST_WINDOW_BYTES: u64 = 64 << 10;
 
-/// A transfer slows down where its packets wait in queues for longer. Some modems queue for seconds, and the pings of sessions
-/// wait there too. The queue has doubled by the time that shows, and must still be shorter than what makes a circuit leave its relay.
+/// Queueing delay above which a transfer slows down. Some modems queue packets for seconds, which also delays session
+/// pings. The queue has doubled by the time the delay is detected, and must still be too short to trigger a failover.
 pub const QUEUE_DELAY_MAX: Duration = Duration::from_millis(250);
 
-/// Where slowing down has not helped for this long, the path itself has become longer, or the queue is somebody else's.
+/// How long a transfer slows down without effect before it accepts the delay. At that point, either the path has become
+/// longer, or other traffic is causing the queue.
 pub const QUEUE_DELAY_ACCEPTED_AFTER: Duration = Duration::from_secs(10);
 
-/// The longest round trip that is accepted so: that over a satellite. Circuits on one uplink would accept each other's queues for ever.
+/// Maximum round-trip time that is accepted in this way, equal to that of a satellite link. Without a limit, circuits
+/// that share an uplink would keep accepting each other's queues.
 pub const ACCEPTED_ROUND_TRIP_MAX: Duration = Duration::from_millis(750);
 
-/// Sends beyond the first window after a move, each for packets that arrived: acknowledgements of what is sent again, of
-/// which a path of 100 ms needs a few for each round trip.
+/// Number of sends allowed beyond the initial window after a move, each in response to received packets. They
+/// acknowledge resent data, and a 100 ms path needs a few per round trip.
 pub const CIRCUIT_WINDOW_OVERSHOOT_MAX: u32 = 64;
 
-/// The dialling end of a circuit at rest sends a keepalive this often. It prevents the idle timeout, and finds a relay that
-/// keeps its sessions and forwards nothing in time for `status` to name the link within 30 s.
+/// Keepalive interval at the dialling end of an idle circuit. Keepalives prevent the idle timeout. They also detect a
+/// relay that keeps its sessions but forwards nothing, so that `status` reports the link within 30 s.
 pub const CIRCUIT_KEEPALIVE: Duration = Duration::from_secs(10);
 
-/// The accepting end waits longer, so that it sends a keepalive of its own only when the dialling end's stays away.
+/// Keepalive interval at the accepting end. It is longer, so that this end sends a keepalive only if the dialling end's
+/// keepalive does not arrive.
 pub const CIRCUIT_KEEPALIVE_ACCEPTING: Duration = Duration::from_secs(11);
 
-/// A circuit's idle timeout beyond the wait of its flows.
+/// Time that is added to the flows' wait for a relay to get a circuit's idle timeout.
 pub const CIRCUIT_IDLE_EXTRA: Duration = Duration::from_secs(30);
 
-/// A circuit does not slow down while it loses less than this part of its bytes and no queue builds up: 2 %, as in BBRv3.
+/// A circuit does not slow down while its loss rate is below one divided by this number and no queue builds up. This is
+/// 2 %, as in BBRv3.
 #[doc(hidden)]
 pub const RANDOM_LOSS_DIVISOR: u64 = 50;
 
-/// So much may be lost at once however small the window is: four packets.
+/// Loss that is always tolerated, however small the window is. This is four packets.
 #[doc(hidden)]
 pub const RANDOM_LOSS_BYTES_MIN: u64 = 4 * CIRCUIT_PACKET_BYTES as u64;
 
-/// A round trip shows a queue once it has grown by a quarter, and by this much. Less is the noise of busy hosts.
+/// Minimum increase in round-trip time that indicates a queue. The time must also have grown by a quarter. Smaller
+/// increases are noise from busy hosts.
 #[doc(hidden)]
 pub const RANDOM_LOSS_QUEUE_MIN: Duration = Duration::from_millis(3);

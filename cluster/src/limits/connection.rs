@@ -1,54 +1,60 @@
-//! Connections and requests between two nodes.
+//! Limits for connections and requests between two nodes.
 
 use core::time::Duration;
 
 use postroad_core::limits::MESSAGE_BYTES_MAX;
 
-/// Buffer size requested for UDP sockets; the usual 212 KiB halves throughput and loses packets in bursts.
+/// Buffer size requested for UDP sockets. The usual default of 212 KiB halves throughput and drops packets during
+/// bursts.
 pub const UDP_BUFFER_BYTES: usize = 4 << 20;
 
-/// The largest UDP payload over IPv4; a larger send fails.
+/// Maximum UDP payload over IPv4. Larger sends fail.
 pub const UDP_PAYLOAD_BYTES_MAX: usize = 65_507;
 
-/// How many packets quinn makes room for in each of the 32 buffers of an endpoint: a kernel joins segments up to the
-/// largest UDP payload, however many they are.
+/// Number of packets for which quinn reserves space in each of an endpoint's 32 buffers. The kernel coalesces any
+/// number of segments, up to the maximum UDP payload.
 pub const RECEIVE_PAYLOADS: usize = UDP_PAYLOAD_BYTES_MAX.div_ceil(super::circuit::CIRCUIT_PACKET_BYTES as usize);
 
-/// The largest TCP segment between two nodes: with 40 bytes of IPv6 and 20 of TCP, it fits an MTU of 1,280.
+/// Maximum TCP segment size between two nodes. With 40 bytes of IPv6 header and 20 of TCP header, a segment fits an MTU
+/// of 1,280.
 #[doc(hidden)]
 pub const TCP_SEGMENT_BYTES: u32 = 1_220;
 
-/// Requests that one end of a connection may have open, and that the other answers at a time; a peer with more is
-/// stuck.
+/// Maximum number of concurrent requests that one end of a connection may send and the other end handles. A peer with
+/// more open requests is stuck.
 pub const CALLS_PER_PEER_MAX: usize = 64;
 
-/// Bytes of a peer's requests that are held at a time: two of the largest messages, whatever their number.
+/// Maximum total size of the buffered requests from one peer, regardless of their number. This is twice the maximum
+/// message size.
 pub const CALL_BYTES_PER_PEER_MAX: usize = 2 * MESSAGE_BYTES_MAX;
 
-/// The longest that a request may wait for its answer at the peer, whatever its caller requests.
+/// Maximum time that a request may wait at the peer for its response, regardless of the timeout that the caller asks
+/// for.
 pub const CALL_TIMEOUT_MAX: Duration = Duration::from_mins(1);
 
-/// How long a certificate message may take to arrive completely. Longer than a circuit waits for a path, since a
-/// stall is no fault of the peer.
+/// Timeout for receiving a complete certificate message. It is longer than a circuit waits for a path, because a stall
+/// is not the peer's fault.
 pub const CERTIFICATE_MESSAGE_TIMEOUT: Duration = Duration::from_mins(3);
 
-/// Handshakes that an endpoint has half open; further ones are ignored, which costs nothing but their retry.
+/// Maximum number of half-open handshakes per endpoint. Additional handshakes are ignored, which only costs the peer a
+/// retry.
 pub const HANDSHAKES_MAX: usize = 1_000;
 
-/// Half-open handshakes past which a peer must first show that it receives at its address (QUIC Retry).
+/// Number of half-open handshakes above which a peer must first validate its address (QUIC Retry).
 pub const HANDSHAKES_RETRY: usize = 100;
 
-/// How long a handshake may take, at either end.
+/// Handshake timeout, at both ends.
 pub const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Connections that wait to be accepted from an endpoint; past it handshakes wait within [`HANDSHAKE_TIMEOUT`].
+/// Maximum length of an endpoint's accept queue. When it is full, handshakes wait for up to [`HANDSHAKE_TIMEOUT`].
 pub const ACCEPT_QUEUE_MAX: usize = 64;
 
-/// Stateless resets that an endpoint sends in a second: a restarted relay wakes all its peers in about that time.
+/// Maximum number of stateless resets that an endpoint sends per second. A restarted relay notifies all its peers in
+/// about a second.
 pub const RESETS_PER_SECOND: u64 = 1_000;
 
-/// Stateless resets that it sends at once.
+/// Maximum burst of stateless resets.
 pub const RESETS_BURST: u64 = 2_000;
 
-/// How long a request to a relay or control node may take before its connection is in doubt.
+/// How long a request to a relay or control node may take before the connection is suspected of failure.
 pub const CALL_TIMEOUT: Duration = Duration::from_secs(3);

@@ -1,61 +1,66 @@
-//! Credit: how far a flow may be ahead of its reader, and what all flows of a node may hold.
+//! Credit-based flow control: how far a flow may get ahead of its reader, and how much all flows of a node may buffer.
 
 use core::time::Duration;
 
-/// What the flows of a node may hold together, beyond [`CREDIT_BYTES_MIN`] each. Those with one peer get half of it, so
-/// that a stalled or compromised peer cannot take all of it.
+/// Total buffer budget for all flows of a node, in addition to [`CREDIT_BYTES_MIN`] per flow. The flows to one peer can
+/// use at most half of the budget, so that a stalled or compromised peer cannot exhaust it.
 pub const FLOW_BUDGET_BYTES: u64 = 256 << 20;
 
-/// What a flow may have under way even when the budget is used up. It is about the cost of the connection itself.
+/// Data that a flow may have in flight even when the budget is exhausted. This is about as much memory as the
+/// connection itself uses.
 pub const CREDIT_BYTES_MIN: u64 = 8 << 10;
 
-/// The window of a flow whose reader is slow, while the budget is free: about one read.
+/// Window of a flow with a slow reader while the budget is not exhausted. This is about the size of one read.
 pub const CREDIT_BYTES_SLOW: u64 = 64 << 10;
 
-/// The window of a new flow, with which most answers take a single round trip.
+/// Initial window of a flow, which lets most responses complete in a single round trip.
 pub const CREDIT_BYTES_FIRST: u64 = 2 << 20;
 
-/// What a reader must take without a pause to count as fast. Sockets take half of it even if nobody reads.
+/// Amount that a reader must consume without pausing to count as fast. Socket buffers absorb half of this even if
+/// nothing reads.
 pub const FAST_READER_BYTES: u64 = 768 << 10;
 
-/// A window holds what its reader takes within this time and [`CREDIT_ROUND_TRIPS`] round trips. That covers a failover,
-/// and a packet that TCP sends again.
+/// A window holds the data that its reader consumes in this time plus [`CREDIT_ROUND_TRIPS`] round trips. This covers a
+/// failover and a TCP retransmission.
 pub const CREDIT_DURATION: Duration = Duration::from_millis(200);
 
 /// See [`CREDIT_DURATION`].
 pub const CREDIT_ROUND_TRIPS: u32 = 4;
 
-/// How long a flow with room in its window waits before it asks how far its reader is. Most flows end sooner.
+/// How long a flow whose window is not full waits before it asks for its reader's progress. Most flows finish sooner.
 pub const CREDIT_ASK_DELAY: Duration = Duration::from_millis(50);
 
-/// The open questions of one flow. With so many it sends no more.
+/// Maximum number of outstanding progress requests per flow. At this limit, the flow stops sending.
 pub const CREDIT_ASKS_MAX: usize = 8;
 
-/// A flow asks after so many writes to its stream. So at most 1,024 wait behind a lost packet, and quinn ends a whole
-/// connection only if one stream holds more chunks than that.
+/// Number of stream writes after which a flow asks for its reader's progress. At most 1,024 writes can then queue
+/// behind a lost packet. quinn closes the whole connection only if one stream holds more chunks than that.
 pub const CREDIT_WRITES_PER_ASK: u32 = 128;
 
-/// A node tells its peers of a change of this size in its use of the budget. Less changes a window by under 1 %.
+/// Change in a node's budget usage at which it notifies its peers. A smaller change affects a window by less than 1 %.
 pub const CREDIT_USAGE_STEP_BYTES: u64 = 2 << 20;
 
-/// The notices that may wait for a peer: more than all flows of a circuit can have open.
+/// Maximum size of the notices queued for a peer. This is more than all flows of a circuit can have outstanding.
 pub const CREDIT_NOTICES_BYTES_MAX: usize = 16 << 20;
 
-/// The pause before the stream for notices is opened again. A peer refuses it if a cut has delayed its first frame.
+/// Delay before the stream for notices is reopened. A peer rejects the stream if a network outage delayed its first
+/// frame.
 pub const CREDIT_STREAM_RETRY: Duration = Duration::from_secs(1);
 
-/// The unsent bytes that the kernel keeps for a flow's reader. It would otherwise take megabytes that nobody has read.
+/// Maximum number of unsent bytes that the kernel buffers for a flow's reader. Without a limit, it would buffer
+/// megabytes of unread data.
 pub const FLOW_UNSENT_BYTES_MAX: u32 = 256 << 10;
 
-/// What large reads of all flows may leave unacknowledged in one circuit. The rest of its send window is for small messages.
+/// Maximum unacknowledged data from large reads, across all flows of a circuit. The rest of the send window is reserved
+/// for small messages.
 pub const CIRCUIT_BULK_BYTES_MAX: usize = 8 << 20;
 
-/// A read below this size is a message, which waits for no turn in a circuit that is full.
+/// Reads below this size count as messages, which do not wait for their turn when a circuit is full.
 pub const FLOW_MESSAGE_BYTES: usize = 4 << 10;
 
-/// Two nodes are near if their round trip is shorter than this while no queue stands.
+/// Two nodes count as near if their round-trip time without queueing is below this value.
 pub const NEAR_ROUND_TRIP: Duration = Duration::from_millis(5);
 
-/// Between near nodes, [`CIRCUIT_BULK_BYTES_MAX`] and the share of new flows are so many times smaller. That still is
-/// 400 MB/s, and what a slow crowd takes at first stays in memory for long.
+/// Divisor for [`CIRCUIT_BULK_BYTES_MAX`] and for the share of new flows between near nodes. The result still allows
+/// 400 MB/s, and the initial data for many slow readers stays in memory for a long time.
 pub const NEAR_DIVISOR: usize = 4;

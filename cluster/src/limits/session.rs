@@ -1,148 +1,160 @@
-//! A node's sessions, and how it dials.
+//! Limits for a node's relay sessions, reconnects and TCP fallback.
 
 use core::time::Duration;
 
-/// How often a node pings each relay of a small pool (RP-33), and after how long a ping is overdue in any pool.
+/// Interval at which a node pings each relay in a small pool (RP-33), and the time after which a ping is overdue in a
+/// pool of any size.
 pub const SESSION_PING_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The most relays of a small pool, in which each is pinged every second and has a channel of every circuit. A workload has
-/// no more voters.
+/// Maximum number of relays in a small pool, in which each relay is pinged every second and has a channel for every
+/// circuit. This is also the maximum number of voters for a workload.
 pub const SMALL_POOL_MAX: usize = 5;
 
-/// The pings that a node sends in a second to all relays of a large pool together: as many as to three relays.
+/// Total number of pings per second that a node sends to the relays in a large pool. This is the same rate as for three
+/// relays.
 pub const LARGE_POOL_PINGS_PER_SECOND: usize = 3;
 
-/// The most seconds between two pings of a session. Even a ping that is a quarter late keeps a NAT's mapping, and stays
-/// within [`TCP_STREAM_IDLE_MAX`].
+/// Maximum interval between a session's pings, in seconds. Even a ping that is late by a quarter of the interval keeps
+/// a NAT mapping alive, and arrives within [`TCP_STREAM_IDLE_MAX`].
 pub const SESSION_PING_SECONDS_MAX: u8 = 12;
 
-/// Pings in a row that must show a much longer or shorter round trip before circuits at rest compare their relays again:
-/// jitter hardly ever lasts so long.
+/// Number of consecutive pings that must show a much longer or shorter round-trip time before idle circuits compare
+/// their relays again. Jitter rarely lasts this long.
 pub const SESSION_PINGS_FOR_CHANGE: usize = 7;
 
-/// By how much a ping must be faster than all before it to count as the relay's distance: a third of what makes relays
-/// equally near.
+/// How much faster than all earlier pings a ping must be to update the relay's distance. This is a third of the margin
+/// within which relays count as equally near.
 pub const SESSION_DISTANCE_STEP: Duration = Duration::from_millis(1);
 
-/// The first wait before a relay is dialled again: one that restarted listens within a fraction of a second.
+/// Initial delay before reconnecting to a relay. A restarted relay is listening again within a fraction of a second.
 pub const SESSION_RETRY_MIN: Duration = Duration::from_millis(200);
 
-/// The same in a large pool. Other relays serve meanwhile, so the nodes' handshakes are spread out.
+/// Initial delay before reconnecting to a relay in a large pool. Other relays carry the traffic in the meantime, so the
+/// nodes' handshakes can be spread out.
 pub const LARGE_POOL_RETRY_MIN: Duration = Duration::from_secs(2);
 
-/// The longest such wait (RP-54): a relay that is back is used within it.
+/// Maximum delay before reconnecting to a relay (RP-54). A relay that has recovered is used again within this time.
 pub const SESSION_RETRY_MAX: Duration = Duration::from_secs(15);
 
-/// The first wait before a refused registration is tried again (RP-32: 0.2 to 0.4 s).
+/// Initial delay before a rejected registration is retried (RP-32: 0.2 to 0.4 s).
 pub const REGISTER_RETRY_MIN: Duration = Duration::from_millis(400);
 
-/// The longest such wait.
+/// Maximum delay before a rejected registration is retried.
 pub const REGISTER_RETRY_MAX: Duration = Duration::from_secs(15);
 
-/// The first wait before a channel is requested again that a relay refused: the peer's session is usually a moment
-/// late.
+/// Initial delay before a rejected channel request is retried. Usually the peer's session is just slightly late.
 pub const CHANNEL_RETRY_MIN: Duration = Duration::from_millis(200);
 
-/// The longest such wait; a missing channel is a lost spare, and a peer that restarts must be reached again well
-/// within the time for which its consumers hold connections (RP-34).
+/// Maximum delay before a rejected channel request is retried. A missing channel means one spare fewer, and a
+/// restarting peer must be reached again well within the time for which its consumers hold connections (RP-34).
 pub const CHANNEL_RETRY_MAX: Duration = Duration::from_secs(2);
 
-/// The channels that a circuit has in a large pool beyond the spread of its links, so that a spare is left after a failure.
+/// Number of channels that a circuit in a large pool has in addition to the spread of its links, so that a spare
+/// remains after a failure.
 pub const SPARE_CHANNELS: usize = 2;
 
-/// The channels that such a circuit gains when none of its relays carries it. With the largest spread, its own relay and one
-/// that an operator has chosen, it then has the 16 that a circuit may have.
+/// Number of channels that a circuit in a large pool adds when none of its relays carries it. With the maximum spread,
+/// its own relay and a relay that an operator selected, it then reaches the limit of 16 channels.
 pub const CHANNELS_ADDED_WHEN_STRANDED: usize = 4;
 
-/// Refusals in a row after which a circuit requests its channel from the next relay. A single one may only mean that a
-/// snapshot or a session is a moment late.
+/// Number of consecutive rejections after which a circuit requests its channel from the next relay. A single rejection
+/// may only mean that a snapshot or a session is slightly late.
 pub const CHANNEL_REFUSALS_TO_SKIP: u32 = 2;
 
-/// The longest wait before a skipped relay is asked again: the circuit has other channels, or other relays are asked often.
+/// Maximum delay before a skipped relay is tried again. It can be long, because the circuit either has other channels
+/// or retries other relays frequently.
 pub const SKIPPED_CHANNEL_RETRY_MAX: Duration = Duration::from_secs(30);
 
-/// How long a move by `relay rebalance` waits for a new channel: less than the control node waits for the answer.
+/// How long a move by `relay rebalance` waits for a new channel. This is less than the control node waits for the
+/// response.
 pub const CHANNEL_WANTED_TIMEOUT: Duration = Duration::from_millis(2_500);
 
-/// How often the move checks for that channel.
+/// Interval at which a move checks for its new channel.
 pub const CHANNEL_WANTED_CHECK_INTERVAL: Duration = Duration::from_millis(20);
 
-/// How long a relay's notice waits before it is offered again to an actor that is too busy: that has handled hundreds
-/// of events by then.
+/// Delay before a relay's notice is redelivered to an actor that was too busy. By then, the actor has handled hundreds
+/// of events.
 pub const PEER_BUSY_PAUSE: Duration = Duration::from_millis(10);
 
-/// The first wait before a circuit or a control node is dialled again.
+/// Initial delay before reconnecting a circuit or reconnecting to a control node.
 pub const DIAL_RETRY_MIN: Duration = Duration::from_millis(200);
 
-/// The longest such wait.
+/// Maximum delay before reconnecting a circuit or reconnecting to a control node.
 pub const DIAL_RETRY_MAX: Duration = Duration::from_secs(10);
 
-/// Relays that one node holds sessions with: twice what 500 nodes need. Each costs memory and a ping now and then.
+/// Maximum number of relays that one node has sessions with. This is twice as many as 500 nodes need. Each session
+/// costs memory and an occasional ping.
 pub const SESSIONS_MAX: usize = 64;
 
-/// How long a dial may take with resolving the name.
+/// Timeout for a connection attempt, including name resolution.
 pub const DIAL_TIMEOUT: Duration = Duration::from_secs(8);
 
-/// How long packets over UDP may stay unanswered until TCP is tried: QUIC repeats a packet that needs an answer
-/// sooner.
+/// How long UDP packets may go unanswered before TCP is tried. QUIC retransmits an unacknowledged packet sooner than
+/// this.
 pub const UDP_SILENCE_MAX: Duration = Duration::from_secs(1);
 
-/// How long a host that has answered over TCP may take to answer over UDP: more than any round trip.
+/// How long a host that responded over TCP may take to respond over UDP. This is longer than any round trip.
 pub const UDP_PROBE_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// How often UDP is tried again while it is blocked; a probe has 1,200 bytes.
+/// Minimum interval at which UDP is retried while it is blocked. Each probe is 1,200 bytes.
 pub const UDP_PROBE_INTERVAL_MIN: Duration = Duration::from_secs(15);
 
-/// The same where it has worked again and again for a moment only: each attempt costs a second.
+/// Maximum interval at which UDP is retried, used if it repeatedly works only briefly. Each attempt costs a second.
 pub const UDP_PROBE_INTERVAL_MAX: Duration = Duration::from_mins(15);
 
-/// UDP that is silent again so soon has not really worked.
+/// If UDP fails again within this time, it is considered to be flapping.
 pub const UDP_FLAPS_WITHIN: Duration = Duration::from_mins(10);
 
-/// How long a connection for packets over TCP may be silent until another one is tried: less than a session bears.
+/// How long a TCP fallback connection may be unresponsive before another connection is tried. This is less than the
+/// session timeout.
 pub const TCP_SILENCE_MAX: Duration = Duration::from_secs(3);
 
-/// How long packets of channels stay on TCP once UDP works again. The session's ping shows the relay the new address within
-/// a second.
+/// How long channel packets stay on TCP after UDP recovers. The session's ping tells the relay the new address within a
+/// second.
 pub const TCP_LINGER: Duration = Duration::from_secs(3);
 
-/// How long it may take to connect for packets over TCP.
+/// Timeout for opening a TCP fallback connection.
 pub const TCP_CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// When a second attempt to connect begins beside the first: by then it is known whether TCP is needed.
+/// Delay before a second connection attempt starts in parallel with the first. By then, it is known whether TCP is
+/// needed.
 pub const SECOND_ATTEMPT_AFTER: Duration = Duration::from_secs(2);
 
-/// How often an address is checked while its answers are overdue. No timer runs for an address that answers.
+/// Interval at which an address is checked while its responses are overdue. No timer runs for an address that responds.
 pub const FALLBACK_TICK: Duration = Duration::from_millis(200);
 
-/// A packet that is sent so soon after another has arrived may only acknowledge it, and needs no answer. QUIC delays
-/// acknowledgements by up to 25 ms.
+/// A packet that is sent within this time after another packet arrived may be only an acknowledgement, and needs no
+/// response. QUIC delays acknowledgements by up to 25 ms.
 pub const FALLBACK_ACK_WITHIN: Duration = Duration::from_millis(100);
 
-/// Addresses of which a node knows whether UDP reaches them: more than it has relays and control nodes.
+/// Maximum number of addresses for which a node tracks UDP reachability. This is more than it has relays and control
+/// nodes.
 pub const FALLBACK_ADDRESSES_MAX: usize = 256;
 
-/// Bytes that wait to be written to one such connection. What exceeds that is lost, which slows QUIC down as a full network does.
+/// Size of the write queue of a TCP fallback connection. Excess packets are dropped, which slows QUIC down as a
+/// congested network would.
 pub const TCP_QUEUE_BYTES: usize = 256 << 10;
 
-/// The largest packet on such a connection: nodes of earlier releases fill frames of 9,000 bytes.
+/// Maximum packet size on a TCP fallback connection. Nodes on earlier releases send frames of up to 9,000 bytes.
 pub const TCP_PACKET_BYTES_MAX: usize = 9_000;
 
-/// Connections for packets over TCP at one relay; each has a buffer of 32 KiB.
+/// Maximum number of TCP fallback connections per relay. Each connection has a 32 KiB buffer.
 pub const TCP_STREAMS_MAX: usize = 4_096;
 
-/// The same from one host: a site of many nodes may have a single address.
+/// Maximum number of TCP fallback connections from one host. Many nodes at one site may share a single address.
 pub const TCP_STREAMS_PER_HOST_MAX: usize = 512;
 
-/// Those of them that one node keeps when room is short: its present one, and some that it has lost.
+/// Number of TCP fallback connections that one node keeps when the relay runs out of slots. This covers its current
+/// connection and a few dead ones.
 pub const TCP_STREAMS_PER_NODE_MAX: usize = 4;
 
-/// Packets on such a connection before a node of the cluster has proved itself: joining takes some dozen.
+/// Maximum number of packets on a TCP fallback connection before a cluster node authenticates. Joining takes a few
+/// dozen.
 pub const TCP_STRANGER_PACKETS_MAX: usize = 2_000;
 
-/// A relay closes such a connection after this much silence, or if no node of the cluster has proved itself over it by then. Nodes
-/// ping more often, and joining takes less.
+/// A relay closes a TCP fallback connection that has been idle for this long, or on which no cluster node has
+/// authenticated within this time. Nodes ping more often than this, and joining takes less time.
 pub const TCP_STREAM_IDLE_MAX: Duration = Duration::from_secs(20);
 
-/// How often a relay tries to listen on TCP while it cannot.
+/// Interval at which a relay retries listening on its TCP port.
 pub const TCP_LISTEN_RETRY: Duration = Duration::from_secs(15);

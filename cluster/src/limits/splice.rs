@@ -1,58 +1,60 @@
-//! The byte path of balancers, and PROXY headers.
+//! Limits for the data path of balancers, and for PROXY headers.
 
 use core::time::Duration;
 
-/// The most bytes that a balancer copies in one read: about one write of a database. A connection holds this much for a
-/// peer that does not read.
+/// Maximum number of bytes that a balancer copies in one read, about the size of one database write. A connection
+/// buffers this much for a peer that is not reading.
 pub const SPLICE_COPY_BYTES: usize = 16 << 10;
 
-/// Full reads in a row after which a connection's data goes through a kernel pipe. With fewer, single large rows would
-/// take pipes.
+/// Number of consecutive full reads after which a connection's data goes through a kernel pipe. With a lower number,
+/// single large rows would use up pipes.
 pub const SPLICE_BULK_READS: u8 = 2;
 
-/// Bytes that are moved into a kernel pipe at once. More would exceed the CPU cache and save no system call.
+/// Number of bytes that are moved into a kernel pipe at once. More would exceed the CPU cache without saving system
+/// calls.
 pub const SPLICE_PIPE_BYTES: usize = 256 << 10;
 
-/// The most kernel pipes of one process; further bulk transfers are copied. At 64 pages each, they stay under the
-/// 16,384 pages that Linux grants a user.
+/// Maximum number of kernel pipes per process. Additional bulk transfers are copied. At 64 pages per pipe, the total
+/// stays below the 16,384 pages that Linux allows per user.
 pub const SPLICE_PIPES_MAX: usize = 64;
 
-/// Bytes that one direction of a connection moves before the other connections of its thread get their turn. This takes
-/// well under 1 ms.
+/// Number of bytes that one direction of a connection transfers before it yields to the other connections on its
+/// thread. This takes well under 1 ms.
 pub const SPLICE_TURN_BYTES: u64 = 1 << 20;
 
-/// How long a half-closed connection may stay silent before it is closed (DB-33). This outlasts long queries, and still
-/// removes forgotten connections within the hour.
+/// Idle timeout of a half-closed connection (DB-33). This allows for long queries, and still removes abandoned
+/// connections within an hour.
 pub const SPLICE_SILENT_TIMEOUT: Duration = Duration::from_mins(30);
 
-/// How long a peer's host may leave bytes unacknowledged: about seven retransmissions, where Linux would try for 15
-/// minutes.
+/// How long a peer's host may leave data unacknowledged. This allows about seven retransmissions, whereas Linux would
+/// retry for 15 minutes.
 pub const SPLICE_UNANSWERED_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// The shortest interval between two checks for connections that have timed out.
+/// Minimum interval between two checks for timed-out connections.
 pub const SPLICE_CHECK_MIN: Duration = Duration::from_millis(10);
 
-/// The longest interval between two checks for connections that have timed out.
+/// Maximum interval between two checks for timed-out connections.
 pub const SPLICE_CHECK_MAX: Duration = Duration::from_secs(5);
 
-/// The longest PROXY header: its fixed part plus the largest 16-bit length.
+/// Maximum size of a PROXY header, which is the fixed part plus the largest 16-bit length.
 pub const PROXY_HEADER_BYTES_MAX: usize = 16 + u16::MAX as usize;
 
 /// The size of the Unix socket addresses in a PROXY header, which are skipped.
 pub const PROXY_HEADER_UNIX_BYTES: usize = 216;
 
-/// How long a trusted sender may take to send its PROXY header. Senders do so at once; the time allows for a lost
+/// Timeout for a trusted sender to send its PROXY header. Senders do so immediately, and the timeout allows for a lost
 /// packet.
 pub const PROXY_HEADER_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// The most addresses and networks that are trusted to send PROXY headers. Each is compared with every connection.
+/// Maximum number of addresses and networks that are trusted to send PROXY headers. Every connection is checked against
+/// all of them.
 pub const PROXY_SOURCES_MAX: usize = 64;
 
-/// The longest startup message of a PostgreSQL client, the same limit as the server's.
+/// Maximum size of a PostgreSQL client's startup message. The server has the same limit.
 pub const STARTUP_BYTES_MAX: usize = 10_000;
 
-/// How long a refused database client has to send its startup message, read the error and close.
+/// How long a rejected database client has to send its startup message, read the error and close the connection.
 pub const CLIENT_ERROR_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Bytes of a PROXY header read at once: usual ones have 28 to 52.
+/// Number of bytes of a PROXY header that are read at once. Typical headers are 28 to 52 bytes.
 pub const PROXY_HEADER_READ_BYTES: usize = 256;

@@ -1,39 +1,40 @@
-//! What is kept on a disk, and clocks.
+//! Limits for on-disk storage and clocks.
 
 use core::time::Duration;
 
 use postroad_core::limits::MESSAGE_BYTES_MAX;
 
-/// The most operations of one database that wait for the disk. A disk that syncs in 10 ms takes them in one commit.
+/// Maximum number of operations per database that are queued for the disk. A disk that syncs in 10 ms handles them in
+/// one commit.
 pub const STORE_QUEUE_OPERATIONS: usize = 8_192;
 
-/// How often a node tries again to write to a full disk. Each try reads its whole database.
+/// Interval at which a node retries writing to a full disk. Each attempt reads the whole database.
 pub const STORE_RETRY_INTERVAL: Duration = Duration::from_secs(5);
 
-/// The most bytes of one database that wait in memory until they are synced to disk.
+/// Maximum number of bytes per database that are buffered in memory until they are synced to disk.
 pub const STORE_QUEUE_BYTES: usize = 32 << 20;
 
-/// How long a commit may take before the disk counts as failed. Cloud disks stall for seconds, but waiting longer than
-/// an election gains nothing.
+/// How long a commit may take before the disk is considered failed. Cloud disks can stall for seconds, but there is no
+/// benefit in waiting longer than an election takes.
 pub const STORE_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// The page cache of the Raft log, from which lagging control nodes are served.
+/// Size of the Raft log's page cache, from which lagging control nodes are served.
 pub const STORE_LOG_CACHE_BYTES: usize = 32 << 20;
 
-/// The page cache of the state and node databases, which are read at the start and rarely after.
+/// Size of the page cache for the state and node databases, which are read at startup and rarely afterwards.
 pub const STORE_CACHE_BYTES: usize = 8 << 20;
 
-/// The size of a chunk of a stored snapshot: one page under 1 MiB, so that the database, whose pages are powers of two,
-/// wastes no space.
+/// Chunk size of a stored snapshot. It is one page less than 1 MiB, so that no space is wasted in the database, whose
+/// page sizes are powers of two.
 pub const STORE_CHUNK_BYTES: usize = (1 << 20) - 4_096;
 
-/// The largest stored snapshot with its metadata: 16 times the largest message.
+/// Maximum size of a stored snapshot with its metadata. This is 16 times the maximum message size.
 pub const STORE_SNAPSHOT_BYTES_MAX: usize = 16 * MESSAGE_BYTES_MAX;
 
-/// The largest key in a node's own tables: names and numbers.
+/// Maximum key size in a node's own tables. Keys are names and numbers.
 pub const STORE_KEY_BYTES_MAX: usize = 1_024;
 
-/// The largest value in a node's own tables: an accepted snapshot, which came as a message.
+/// Maximum value size in a node's own tables. The largest value is an accepted snapshot, which arrived as one message.
 pub const STORE_VALUE_BYTES_MAX: usize = MESSAGE_BYTES_MAX;
 
 /// How far the wall clock may drift from the boot clock before a control node has to confirm it.

@@ -193,16 +193,17 @@ fn listed() -> Vec<Section> {
 #[test]
 fn the_reference_of_limits_is_current() {
     let (constants, list) = (Constants::of(sources()), listed());
-    let mut page = Page::new("Limits and timings", "the constants in the program's `limits` modules");
+    let mut page = Page::new("Limits and timings", "the constants in the `limits` modules of the source code");
     page.paragraph(
-        "These values are built into the program. The page has every limit by which the cluster refuses a change, the \
-         capacities of a node, and the timings that explain what you see. It leaves out internal queues, buffers and \
-         retries. Values that you can change are in the [configuration reference](configuration.md).",
+        "These values are compiled into the binary. This page lists every limit that can cause the cluster to reject \
+         a change, the capacity limits of a node, and the timings that explain the behavior you see. It omits \
+         internal queues, buffers and retries. For the values that you can change, see the [configuration \
+         reference](configuration.md).",
     );
     page.paragraph(
-        "A limit is a hard bound, not a tested size: Postroad is made for fleets of 3 to 500 hosts, and the \
-         [benchmarks](../benchmarks.md) show what was measured. Some limits are lower until a cluster has reached \
-         format level 2; see [old releases](old-releases.md).",
+        "The limits are hard bounds, not tested sizes. Postroad is designed for clusters of 3 to 500 hosts, and the \
+         [benchmarks](../benchmarks.md) show what has been measured. Some limits are lower until the cluster reaches \
+         format level 2, as described in [old releases](old-releases.md).",
     );
     let shown = || list.iter().filter(|section| section.title != LEFT_OUT);
     page.contents(shown().map(|section| section.title.as_str()));
@@ -213,7 +214,7 @@ fn the_reference_of_limits_is_current() {
             [label.clone(), constants.shown(constant), constants.reason(constant, &list)]
         };
         page.heading(2, &section.title);
-        page.table(["What", "Value", "Notes"], section.rows.iter().map(row));
+        page.table(["Limit or timing", "Value", "Notes"], section.rows.iter().map(row));
     }
     page.hold("limits.md");
 }

@@ -1,48 +1,52 @@
-//! Every bound of secrets and its reason.
+//! The limits for secrets, and the reasons for them.
 
 use core::time::Duration;
 
-/// The largest value: enough for a private key with its certificate chain, and half of what Linux allows a variable.
+/// Maximum size of a value. This is enough for a private key with its certificate chain, and is half of the Linux limit
+/// for an environment variable.
 pub const VALUE_BYTES_MAX: usize = 64 << 10;
 
-/// The bytes that encryption adds to a value: the nonce and the tag.
+/// Number of bytes that encryption adds to a value, for the nonce and the tag.
 pub const OVERHEAD_BYTES: usize = 12 + 16;
 
-/// The most secrets in a cluster: two for each workload.
+/// Maximum number of secrets in a cluster. This allows two per workload.
 pub const SECRETS_MAX: usize = 1_000;
 
-/// The most versions of all secrets together, so that all their keys fit one small message.
+/// Maximum number of versions across all secrets, so that all their keys fit in one small message.
 pub const VERSIONS_MAX: usize = 4_000;
 
-/// The most bytes of all versions together. They are part of the cluster's state, which must fit one message.
+/// Maximum total size of all versions. The values are stored in the cluster state, which must fit in one message.
 pub const BYTES_OF_ALL_MAX: usize = 1 << 20;
 
-/// How many of a secret's newest versions are kept for a rollback by hand. A version that a replica runs with, or that
-/// a rollout may return to, is kept however old it is.
+/// Number of recent versions of a secret that are kept for a manual rollback. Regardless of its age, a version is also
+/// kept while a replica uses it or a rollout may roll back to it.
 pub const VERSIONS_FOR_HISTORY: usize = 3;
 
-/// The most secrets that one workload uses. Each use is part of every revision of it.
+/// Maximum number of secrets per workload. Each reference to a secret is stored in every revision of the workload.
 pub const USES_MAX: usize = 32;
 
-/// The longest name of a file or variable that holds a secret.
+/// Maximum length of the name of a file or variable that holds a secret.
 pub const TARGET_BYTES_MAX: usize = 100;
 
-/// How long a node keeps a key that nothing names. A key arrives before the log entry that names it, and that entry
-/// may be delayed by an election.
+/// How long a node keeps an unreferenced key. A key arrives before the log entry that refers to it, and an election can
+/// delay that entry.
 pub const KEY_UNUSED_FOR: Duration = Duration::from_mins(10);
 
-/// The most keys that a control node holds: those of all versions, and as many that nothing names any more.
+/// Maximum number of keys that a control node stores. This allows the keys of all versions, and as many keys that are
+/// no longer referenced.
 pub const KEYS_HELD_MAX: usize = 2 * VERSIONS_MAX;
 
-/// How long a majority of the control nodes may take to store a new key. It covers a dial and the request.
+/// Timeout for a majority of the control nodes to store a new key. It covers connecting and the request.
 pub const KEY_STORE_TIMEOUT: Duration = Duration::from_secs(11);
 
-/// How long the other control nodes are waited for once a majority has stored a new key. One that misses the key
-/// fetches it when it applies the log entry.
+/// How long to wait for the remaining control nodes once a majority has stored a new key. A control node that misses
+/// the key fetches it when it applies the log entry.
 pub const KEY_STORE_STRAGGLERS: Duration = Duration::from_secs(1);
 
-/// The first pause before a node asks again for a key: about as long as a control node needs to fetch it itself.
+/// Initial delay before a node requests a key again. This is about as long as a control node needs to fetch the key
+/// itself.
 pub const KEY_RETRY_MIN: Duration = Duration::from_millis(250);
 
-/// The longest such pause, so that a key arrives within seconds of a control node's return.
+/// Maximum delay before a node requests a key again, so that the key arrives within seconds after a control node
+/// recovers.
 pub const KEY_RETRY_MAX: Duration = Duration::from_secs(4);
