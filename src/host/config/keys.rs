@@ -41,8 +41,9 @@ pub const KEYS: &[Key] = &[
         kind: Kind::Path,
         default: None,
         example: "/var/lib/postroad",
-        summary: "The directory for this node's keys, Raft log and snapshots. If unset, it is $STATE_DIRECTORY, else \
-                  /var/lib/postroad for root, else postroad in the user's XDG state directory.",
+        summary: "The directory for this node's keys, Raft log and snapshots. If unset, it is $STATE_DIRECTORY. \
+                  Without that variable, it is /var/lib/postroad for root, and postroad in the XDG state directory for \
+                  other users.",
         reason: "only one process can use the directory, and anyone who can read it can impersonate this node",
     },
     Key {
@@ -60,8 +61,8 @@ pub const KEYS: &[Key] = &[
         kind: Kind::SocketAddress,
         default: Some("0.0.0.0:9443"),
         example: "[::]:9443",
-        summary: "The address on which a control node or relay accepts other nodes: over UDP, and over TCP for \
-                  networks that block UDP.",
+        summary: "The address on which a control node or relay accepts connections from other nodes. It listens on \
+                  UDP, and on TCP for networks that block UDP.",
         reason: "one port serves everything, so a firewall needs one rule",
     },
     Key {
@@ -70,8 +71,8 @@ pub const KEYS: &[Key] = &[
         kind: Kind::SocketAddress,
         default: Some("0.0.0.0:0"),
         example: "[::]:0",
-        summary: "The local address of outgoing connections to other nodes; port 0 means any free port.",
-        reason: "a firewall rule, or a host with several addresses, may need a fixed one",
+        summary: "The source address for outgoing connections to other nodes. Port 0 selects any free port.",
+        reason: "a firewall rule, or a host with several addresses, may need a fixed source address",
     },
     Key {
         section: "relay",
@@ -88,8 +89,8 @@ pub const KEYS: &[Key] = &[
         kind: Kind::Choice(&["off", "on"]),
         default: Some("off"),
         example: "on",
-        summary: "Whether this host only carries traffic and votes. It then takes no link ends, probes, workloads, \
-                  updates or remote actions from the cluster.",
+        summary: "Whether to restrict this host to forwarding traffic and voting. A protected relay rejects link ends, \
+                  probes, workloads, updates and remote actions from the cluster.",
         reason: "a relay may run on a machine whose owner does not administer the cluster",
     },
     Key {
@@ -126,8 +127,8 @@ pub const KEYS: &[Key] = &[
         kind: Kind::Name,
         default: None,
         example: "fra",
-        summary: "The country or provider of this node's host. Health checks use it to show from where a server is \
-                  blocked.",
+        summary: "The country or provider of this node's host. Health checks use it to show the locations from which a \
+                  server is blocked.",
         reason: "a zone groups the nodes' probe results; it is not a failure domain",
     },
     Key {
@@ -136,8 +137,8 @@ pub const KEYS: &[Key] = &[
         kind: Kind::Number { min: 1, max: FLOW_WAIT_SECONDS_MAX },
         default: Some(FLOW_WAIT_DEFAULT),
         example: "60",
-        summary: "This key has no effect, since both ends of a connection must wait equally long for a relay. Use the \
-                  cluster's setting instead: postroad setting set flow_wait_seconds 60.",
+        summary: "This key has no effect, because both ends of a connection must wait the same time for a relay. Use \
+                  the cluster setting instead: postroad setting set flow_wait_seconds 60.",
         reason: "a flow that waits longer than an hour holds its buffers for nothing",
     },
     Key {
@@ -149,7 +150,7 @@ pub const KEYS: &[Key] = &[
         summary: "Addresses and networks whose connections to this node's links begin with a PROXY v2 header, such as \
                   a database balancer's. The header is required from these sources, and is removed. Connections from \
                   other sources are not inspected. If unset, there are none.",
-        reason: "a service that does not know the header would read it as data from its client",
+        reason: "a service that does not support the header would treat it as client data",
     },
     Key {
         section: "link",
@@ -157,9 +158,10 @@ pub const KEYS: &[Key] = &[
         kind: Kind::Targets,
         default: Some("any"),
         example: "127.0.0.1:5432, 10.1.0.0/24:8000-8099",
-        summary: "What links may connect to from this node: any, none, or addresses and networks, each with an optional \
-                  port or range of ports. IPv6 needs brackets. A target's name is resolved first.",
-        reason: "whoever controls the cluster can add a link to any address that a node reaches",
+        summary: "The targets that links may connect to from this node: any, none, or a list of addresses and \
+                  networks, each with an optional port or port range. Put IPv6 addresses in brackets. Host names are \
+                  resolved before the check.",
+        reason: "anyone who controls the cluster can add a link to any address that a node can reach",
     },
     Key {
         section: "fabric",
@@ -194,7 +196,8 @@ pub const KEYS: &[Key] = &[
         kind: Kind::Path,
         default: None,
         example: "/run/postroad/api.sock",
-        summary: "The Unix socket that commands on this host talk to. If unset, it is api.sock in the data directory.",
+        summary: "The Unix socket that the CLI on this host connects to. If unset, it is api.sock in the data \
+                  directory.",
         reason: "anyone who can open it can administer this node",
     },
     Key {
@@ -212,8 +215,10 @@ pub const KEYS: &[Key] = &[
         kind: Kind::SocketAddress,
         default: Some("127.0.0.1:9440"),
         example: "[::1]:9440",
-        summary: "Where the console listens. If the port is in use, the node runs without the console and logs it.",
-        reason: "only loopback is readable without a token; another address needs console.certificate and tokens",
+        summary: "The console's listen address. If the port is in use, the node logs this and runs without the \
+                  console.",
+        reason: "only a loopback address can be read without a token, and any other address requires \
+                 console.certificate and tokens",
     },
     Key {
         section: "console",
@@ -221,7 +226,8 @@ pub const KEYS: &[Key] = &[
         kind: Kind::Path,
         default: None,
         example: "/etc/postroad/console.pem",
-        summary: "A PEM file with the console's certificate, followed by its chain; with it, the console uses TLS.",
+        summary: "A PEM file with the console's certificate, followed by its chain. Setting it enables TLS for the \
+                  console.",
         reason: "the tokens of remote readers must not be sent unencrypted",
     },
     Key {
@@ -239,9 +245,9 @@ pub const KEYS: &[Key] = &[
         kind: Kind::Choice(&["off", "on"]),
         default: Some("off"),
         example: "on",
-        summary: "Whether holders of a console token of the role act may drain, resume, remove and rebalance relays, \
-                  change the leader and restart actors.",
-        reason: "while it is off, a stolen token of that role cannot harm the fleet",
+        summary: "Whether console tokens with the act role may drain, resume, remove and rebalance relays, change the \
+                  leader and restart actors.",
+        reason: "while it is off, a stolen token with that role cannot harm the cluster",
     },
     Key {
         section: "health",
@@ -250,8 +256,8 @@ pub const KEYS: &[Key] = &[
         default: None,
         example: "10.0.0.7:53",
         summary: "The address on which this node answers DNS queries with the healthy servers of each route, over UDP \
-                  and TCP. If unset, the node answers no DNS queries.",
-        reason: "port 53 may belong to the host's own resolver, and the answers show the servers' addresses",
+                  and TCP. If unset, the node does not serve DNS.",
+        reason: "port 53 may belong to the host's own resolver, and the responses reveal the servers' addresses",
     },
     Key {
         section: "health",
@@ -259,7 +265,7 @@ pub const KEYS: &[Key] = &[
         kind: Kind::DnsName,
         default: None,
         example: "fleet.example.com",
-        summary: "The DNS zone that this node answers for. ROUTE.ZONE and SERVER.ZONE have address records, and \
+        summary: "The DNS zone that this node serves. ROUTE.ZONE and SERVER.ZONE have address records, and \
                   _ROUTE._tcp.ZONE has SRV records.",
         reason: "resolvers send a node only the queries for the DNS zone that is delegated to it",
     },
@@ -269,8 +275,8 @@ pub const KEYS: &[Key] = &[
         kind: Kind::Text,
         default: None,
         example: "ns1.example.com, ns2.example.com",
-        summary: "The names in the DNS zone's NS records, separated by commas, as in its parent. If unset, the DNS \
-                  zone names only this node.",
+        summary: "The comma-separated names for the DNS zone's NS records, which should match the parent zone. If \
+                  unset, the NS records list only this node.",
         reason: "resolvers prefer the DNS zone's own NS records to its parent's, and would forget the other nodes",
     },
     Key {
@@ -279,9 +285,9 @@ pub const KEYS: &[Key] = &[
         kind: Kind::Path,
         default: None,
         example: "/usr/local/bin/update-dns",
-        summary: "A program that sets the DNS records of a host name of the ingress. It gets POSTROAD_NAME, \
+        summary: "A program that updates the DNS records for an ingress host name. It receives POSTROAD_NAME, \
                   POSTROAD_IPV4 and POSTROAD_IPV6. Only the leader runs it, so set it on every control node.",
-        reason: "some clients wait for minutes on the record of a dead host",
+        reason: "some clients hang for minutes if a record points at a host that is down",
     },
     Key {
         section: "health",
@@ -289,9 +295,10 @@ pub const KEYS: &[Key] = &[
         kind: Kind::Text,
         default: None,
         example: "192.0.2.7, 2001:db8::7",
-        summary: "The addresses that DNS gives out for this host's ingress, separated by commas. If unset, the node \
-                  looks for its public ones.",
-        reason: "a host behind NAT may not know its public address, and a private one is never guessed",
+        summary: "The comma-separated addresses to publish in DNS for this host's ingress. If unset, the node detects \
+                  its public addresses.",
+        reason: "a host behind NAT may not know its public address, and private addresses are never published \
+                 automatically",
     },
     workload::RUN,
     workload::USERS,
@@ -371,8 +378,8 @@ const BALANCERS: List = List {
     name: |name| name.parse::<Name>().map(|_| ()).map_err(|_| Kind::Name.expected()),
     example: "#orders = \"orders.toml\"\n",
     says: "The database balancers that the cluster may assign to this node. Each key is a balancer's name in the \
-           cluster. Its value is a file with the balancer's ports and monitoring account, as postroad balancer \
-           example prints it, without [nodes]. A relative path is relative to this file's directory.",
+           cluster. Its value is a file with the balancer's ports and monitoring account, in the format that postroad \
+           balancer example prints, without [nodes]. A relative path is relative to this file's directory.",
     why: "ports and passwords belong to this host; the cluster has the list of database nodes: postroad balancer add",
 };
 

@@ -51,8 +51,8 @@ const KEYS: &[Key] = &[
         Kind::SocketAddress,
         None,
         "127.0.0.1:6432",
-        "The address for connections that write. It is required.",
-        "connections to it reach the current primary, also after a failover",
+        "The address for read-write connections. It is required.",
+        "connections to this address always go to the current primary, even after a failover",
     ),
     key(
         "proxy",
@@ -61,7 +61,7 @@ const KEYS: &[Key] = &[
         None,
         "127.0.0.1:6433",
         "The address for read-only connections. If unset, there is no read port.",
-        "connections to it reach the read replica with the least load",
+        "connections to this address go to the least loaded read replica",
     ),
     key(
         "proxy",
@@ -78,7 +78,7 @@ const KEYS: &[Key] = &[
         Kind::Loopback,
         Some("127.0.0.1:9444"),
         "127.0.0.1:9445",
-        "The address of status and metrics.",
+        "The address that serves status and metrics.",
         "this port has no password, so it must be a loopback address",
     ),
     key(
@@ -109,7 +109,7 @@ const KEYS: &[Key] = &[
         "The directory in which the balancer stores the highest database epoch of each node. If unset, it is \
          $STATE_DIRECTORY, else a directory next to this file with the extension .data. A balancer in a cluster uses \
          its node's data directory.",
-        "after a restart, a former primary must get no writes while the current primary is down",
+        "after a restart, a former primary must not receive writes while the current primary is down",
     ),
     key(
         "proxy",
@@ -117,7 +117,7 @@ const KEYS: &[Key] = &[
         Kind::IpAddress,
         None,
         "10.0.0.9",
-        "The local address of connections to the nodes. If unset, the system chooses.",
+        "The source address for connections to the database nodes. If unset, the operating system chooses it.",
         "the database nodes can then accept PROXY headers from an address that only the balancer uses",
     ),
     key(
@@ -128,7 +128,7 @@ const KEYS: &[Key] = &[
         "10.0.0.7, 10.1.0.0/24",
         "Addresses and networks of proxies that begin each connection with a PROXY v2 header. The header is required \
          from these sources. Connections from other sources are not inspected. If unset, there are none.",
-        "a trusted proxy decides which client address the nodes see, and they choose accounts by it",
+        "a trusted proxy decides which client address the nodes see, and they use that address to select accounts",
     ),
     key(
         "monitor",
@@ -154,9 +154,9 @@ const KEYS: &[Key] = &[
         Kind::Path,
         None,
         "monitor.password",
-        "A file whose content is the password, read again for every new connection. A relative path is relative to \
+        "A file that contains the password. It is read again for every new connection. A relative path is relative to \
          this file's directory.",
-        "a password that changes then needs no restart",
+        "the password can then be changed without a restart",
     ),
     key(
         "monitor",
@@ -201,7 +201,7 @@ const KEYS: &[Key] = &[
         number(&TIMEOUT_MS),
         Some("2000"),
         "1000",
-        "The timeout of a probe, including connecting and the answer, in milliseconds.",
+        "The timeout of a probe, including the connection and the response, in milliseconds.",
         "a frozen server still accepts connections, so only a timeout detects it",
     ),
     key(
@@ -210,7 +210,7 @@ const KEYS: &[Key] = &[
         number(&UNHEALTHY_AFTER),
         Some("3"),
         "2",
-        "How many probes in a row must fail before a node is excluded.",
+        "The number of consecutive failed probes before a node is excluded.",
         "one lost packet should not exclude a node",
     ),
     key(
@@ -221,8 +221,8 @@ const KEYS: &[Key] = &[
         "SELECT epoch FROM ops.failover",
         "For MariaDB and MySQL: a query that returns the node's database epoch, a number that increases with each \
          failover. If unset, it is 0 for every node.",
-        "these databases do not count failovers, so your failover tool must; without that count, writes are refused \
-         while two nodes are writable",
+        "these databases do not count failovers, so your failover tool must count them, or writes are rejected while \
+         two nodes are writable",
     ),
     key(
         "monitor",
@@ -230,8 +230,8 @@ const KEYS: &[Key] = &[
         Kind::Flag,
         Some("false"),
         "true",
-        "For MariaDB and MySQL: whether a writable node may get writes although it also replicates from another. All \
-         other nodes must then be read-only.",
+        "For MariaDB and MySQL: whether a writable node may receive writes even though it also replicates from another \
+         node. All other nodes must then be read-only.",
         "two nodes may replicate from each other; otherwise a replica that gets writes diverges from its primary",
     ),
     key(
@@ -241,7 +241,7 @@ const KEYS: &[Key] = &[
         None,
         "7412907263450184226",
         "The system identifier of the database cluster, in PostgreSQL. If unset, all nodes have to agree on one.",
-        "a node of another cluster is then excluded instead of stopping all writes",
+        "a node from a different cluster is then excluded instead of stopping all writes",
     ),
     key(
         "monitor",
@@ -249,10 +249,11 @@ const KEYS: &[Key] = &[
         Kind::Number { min: 1, max: 65_535 },
         None,
         "8008",
-        "The port of Patroni's REST API on each database node. If set, only the node that holds Patroni's leader \
-         lock gets writes, and it loses them once its Patroni has missed unhealthy_after probes. If unset, Patroni \
-         is not asked.",
-        "a database whose Patroni has died still accepts writes while another is elected, and those writes are lost",
+        "The port of Patroni's REST API on each database node. If set, only the node that holds Patroni's leader lock \
+         receives writes, and only until its Patroni has missed unhealthy_after probes. If unset, Patroni is not \
+         queried.",
+        "a database whose Patroni has died still accepts writes while a new primary is elected, and those writes are \
+         lost",
     ),
     key(
         "monitor",
@@ -260,7 +261,7 @@ const KEYS: &[Key] = &[
         Kind::Choice(&["preferred", "required", "disabled"]),
         Some("preferred"),
         "required",
-        "Whether Patroni's REST API is called over TLS. With preferred, the balancer detects what Patroni speaks.",
+        "Whether Patroni's REST API is called over TLS. With preferred, the balancer detects whether Patroni uses TLS.",
         "Patroni accepts only TLS once its restapi.certfile is set",
     ),
     key(
@@ -288,8 +289,9 @@ const KEYS: &[Key] = &[
         number(&LAG_BYTES),
         Some("16777216"),
         "0",
-        "How far a read replica may lag and still get reads, in bytes of the replication log; 0 means no limit.",
-        "applications that read old rows make wrong decisions",
+        "The maximum lag at which a read replica still receives reads, in bytes of the replication log. 0 means no \
+         limit.",
+        "applications that read stale rows make wrong decisions",
     ),
     key(
         "routing",
@@ -297,7 +299,7 @@ const KEYS: &[Key] = &[
         number(&LAG_SECONDS),
         Some("5"),
         "0",
-        "How far a read replica may lag and still get reads, in seconds; 0 means no limit.",
+        "The maximum lag at which a read replica still receives reads, in seconds. 0 means no limit.",
         "the balancer measures this lag itself, so it is 0 while the primary is idle",
     ),
     key(
@@ -306,8 +308,8 @@ const KEYS: &[Key] = &[
         number(&LAG_SECONDS),
         Some("0"),
         "30",
-        "How long a replica may stay over a limit of lag before its open read connections are closed; 0 means never.",
-        "a pool keeps reading old rows otherwise, but closing also ends long queries",
+        "How long a replica may exceed a lag limit before its open read connections are closed. 0 means never.",
+        "a connection pool would otherwise keep reading stale rows, but closing also aborts long queries",
     ),
     key(
         "routing",
@@ -316,7 +318,7 @@ const KEYS: &[Key] = &[
         Some("4"),
         "0",
         "How much an active session counts, relative to an open connection, when reads are spread by load.",
-        "an idle connection costs a node little, a running query much",
+        "a running query puts far more load on a node than an idle connection",
     ),
     key(
         "routing",
@@ -344,7 +346,7 @@ const KEYS: &[Key] = &[
         "true",
         "Whether each connection begins with a PROXY v2 header with the client's address. If unset, it is true for \
          MariaDB and MySQL and false for PostgreSQL. Oracle's MySQL cannot read the header and needs false.",
-        "the node chooses accounts and blocks clients by their address, and would see only this balancer's",
+        "the node selects accounts and blocks clients by address, and would otherwise see only the balancer's address",
     ),
     key(
         "custom",
@@ -463,7 +465,7 @@ const KEYS: &[Key] = &[
         Kind::Text,
         None,
         "connections_max",
-        "The column with the maximum of open connections. If unset, there is no limit.",
+        "The column with the connection limit. If unset, there is no limit.",
         "reads leave some connections free",
     ),
     key(
@@ -472,7 +474,7 @@ const KEYS: &[Key] = &[
         Kind::Text,
         None,
         "active",
-        "The column with the number of sessions that run a command. If unset, it is 0.",
+        "The column with the number of sessions that are running a command. If unset, it is 0.",
         "reads go to the node with the fewest active sessions",
     ),
 ];

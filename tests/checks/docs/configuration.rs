@@ -40,15 +40,15 @@ fn values(kind: Kind) -> String {
         Kind::Path => "path",
         Kind::Name => "name",
         Kind::SocketAddress => "`ADDRESS:PORT`",
-        Kind::UnixSocket => "path of a socket",
+        Kind::UnixSocket => "socket path",
         Kind::Loopback => "loopback `ADDRESS:PORT`",
         Kind::HostPort | Kind::OwnPeer => "`HOST:PORT`",
         Kind::IpAddress => "IP address",
         Kind::DnsName => "DNS name",
         Kind::Text => "text",
         Kind::Secret => "secret text",
-        Kind::MailAddresses => "mail addresses",
-        Kind::Mailbox => "mail address",
+        Kind::MailAddresses => "email addresses",
+        Kind::Mailbox => "email address",
         Kind::PublicKeys => "public keys",
         Kind::Sources => "addresses and networks",
         Kind::Targets => "networks with ports",
@@ -138,15 +138,16 @@ fn media(page: &mut Page) {
 
 #[test]
 fn the_reference_of_keys_is_current() {
-    let mut page = Page::new("Configuration reference", "the program's definitions of its keys");
+    let mut page = Page::new("Configuration reference", "the key definitions in the source code");
     page.paragraph(
-        "All files are TOML. [Configuration](../configuration.md) explains where they are found and how to check \
-         them. A *name* has 1 to 63 characters of `a-z`, `0-9` and `-`, and neither begins nor ends with `-`.",
+        "All configuration files use TOML. [Configuration](../configuration.md) explains where Postroad looks for \
+         them and how to validate them. A *name* consists of 1 to 63 characters from `a-z`, `0-9` and `-`, and cannot \
+         start or end with `-`.",
     );
     let contents = PARTS.map(|(title, place, command)| {
         [format!("[{title}](#{})", anchor(title)), place.to_owned(), format!("`{command}`")]
     });
-    page.table(["Part", "Kept in", "Printed by"], contents);
+    page.table(["Section", "Stored in", "Shown by"], contents);
     let [node, cluster, workload, database, media_table] = PARTS.map(|(title, ..)| title);
 
     page.heading(2, node);
@@ -163,13 +164,13 @@ fn the_reference_of_keys_is_current() {
 
     page.heading(2, database);
     page.paragraph(
-        "A standalone balancer reads this file, and so does a node for each balancer in its `[balancers]` section. \
-         See [the database balancer](../database-balancer.md).",
+        "This file configures a standalone balancer, or one of the balancers in a node's `[balancers]` section. See \
+         [the database balancer](../database-balancer.md).",
     );
     sections(&mut page, &postroad_services::balancer::SCHEMA, false);
 
     page.heading(2, media_table);
-    page.paragraph("These keys stand before the first section. See [the media balancer](../media-balancer.md).");
+    page.paragraph("These keys go before the first section. See [the media balancer](../media-balancer.md).");
     media(&mut page);
     page.hold("configuration.md");
 }

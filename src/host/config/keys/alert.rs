@@ -11,8 +11,8 @@ pub(super) const WEBHOOK: Key = Key {
     kind: Kind::Url(&["https", "http"]),
     default: None,
     example: "https://hooks.example.com/postroad",
-    summary: "The URL that gets a JSON message when a problem begins or ends. Only the leader sends alerts, so put \
-              the same [alert] section on every control node.",
+    summary: "The URL that receives a JSON message when a problem starts or is resolved. Only the leader sends alerts, \
+              so put the same [alert] section on every control node.",
     reason: "without alerts, your users find a problem before you do; use http:// only on this host or a private \
              network",
 };
@@ -56,9 +56,10 @@ pub(super) const COMMAND: Key = Key {
     kind: Kind::Path,
     default: None,
     example: "/usr/local/bin/notify-us",
-    summary: "A program to run for each message, without arguments. It gets the JSON on standard input, and the main \
-              fields in POSTROAD_EVENT, POSTROAD_SEVERITY, POSTROAD_TITLE, POSTROAD_TEXT and POSTROAD_ID.",
-    reason: "a program can reach services that have no integration; it is limited to 15 s, so that runs cannot pile up",
+    summary: "A program to run for each message, without arguments. It receives the JSON on standard input, and the \
+              main fields in POSTROAD_EVENT, POSTROAD_SEVERITY, POSTROAD_TITLE, POSTROAD_TEXT and POSTROAD_ID.",
+    reason: "a program can reach services that have no built-in integration, and its 15 s timeout keeps runs from \
+             piling up",
 };
 
 pub(super) const MAIL_TO: Key = Key {
@@ -67,8 +68,8 @@ pub(super) const MAIL_TO: Key = Key {
     kind: Kind::MailAddresses,
     default: None,
     example: "ops@example.com, kim@example.com",
-    summary: "The recipients of alert mails, separated by commas. It needs alert.mail_from and alert.mail_server.",
-    reason: "mail needs no chat or paging service",
+    summary: "The comma-separated recipients of alert emails. Requires alert.mail_from and alert.mail_server.",
+    reason: "email works without a chat or paging service",
 };
 
 pub(super) const MAIL_FROM: Key = Key {
@@ -77,9 +78,9 @@ pub(super) const MAIL_FROM: Key = Key {
     kind: Kind::Mailbox,
     default: None,
     example: "postroad@example.com",
-    summary: "The sender of alert mails: an address, or a name and an address, such as Postroad \
+    summary: "The sender of alert emails: an address, or a name and an address, such as Postroad \
               <postroad@example.com>.",
-    reason: "mail servers refuse senders that they do not know",
+    reason: "mail servers reject senders that they do not recognize",
 };
 
 pub(super) const MAIL_SERVER: Key = Key {
@@ -100,8 +101,8 @@ pub(super) const HEARTBEAT: Key = Key {
     kind: Kind::Url(&["https", "http"]),
     default: None,
     example: "https://hc-ping.com/UUID",
-    summary: "A URL that is called every minute while this node leads with a majority. Use a service that alerts you \
-              when the calls stop.",
+    summary: "A URL that is called every minute while this node is the leader and has a quorum. Use a service that \
+              alerts you when the calls stop.",
     reason: "a cluster that is down cannot send an alert itself",
 };
 
@@ -112,7 +113,7 @@ pub(super) const SEVERITY: Key = Key {
     default: Some("at-risk"),
     example: "degraded",
     summary: "The lowest severity that is sent as an alert.",
-    reason: "a cluster that is only at risk still works, so its repair can usually wait for working hours",
+    reason: "a cluster that is only at risk still works, so the fix can usually wait for working hours",
 };
 
 pub(super) const BEGINS_AFTER_SECONDS: Key = Key {
@@ -122,7 +123,7 @@ pub(super) const BEGINS_AFTER_SECONDS: Key = Key {
     default: Some("30"),
     example: "30",
     summary: "How long a problem must have lasted in total before an alert is sent, in seconds.",
-    reason: "a brief fault should wake nobody, and an alert that is over an hour late is useless",
+    reason: "a brief failure should not wake anyone up, and an alert that is over an hour late is useless",
 };
 
 pub(super) const ENDS_AFTER_SECONDS: Key = Key {
@@ -131,6 +132,6 @@ pub(super) const ENDS_AFTER_SECONDS: Key = Key {
     kind: Kind::Number { min: 1, max: 86_400 },
     default: Some("300"),
     example: "300",
-    summary: "How long a problem must be gone before its alert ends, in seconds.",
+    summary: "How long a problem must be gone before its alert is resolved, in seconds.",
     reason: "a problem that comes and goes then causes one alert instead of many",
 };

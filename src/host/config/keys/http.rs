@@ -41,8 +41,8 @@ pub(super) const LISTEN: Key = optional(
     "listen",
     Kind::SocketAddress,
     "0.0.0.0:80",
-    "The address on which this node accepts HTTP requests for workloads (the ingress). If unset, it accepts no plain \
-     HTTP.",
+    "The address on which this node accepts HTTP requests for workloads (the ingress). If unset, plain HTTP is \
+     disabled.",
     "the port belongs to this host, and the cluster routes the requests: postroad workload set NAME --from \
      NODE=http://example.org",
 );
@@ -51,8 +51,8 @@ pub(super) const LISTEN_TLS: Key = optional(
     "listen_tls",
     Kind::SocketAddress,
     "0.0.0.0:443",
-    "The address on which this node accepts HTTPS requests for workloads, over HTTP/1.1 and HTTP/2. The \
-     certificates come from http.certificates, from http.certificate, or by ACME.",
+    "The address on which this node accepts HTTPS requests for workloads, over HTTP/1.1 and HTTP/2. The certificates \
+     come from http.certificates, from http.certificate, or from ACME.",
     "browsers warn about pages without TLS",
 );
 
@@ -60,17 +60,17 @@ pub(super) const REDIRECT_PORT: Key = optional(
     "redirect_port",
     Kind::Number { min: 1, max: 65_535 },
     "443",
-    "The port that a redirect to HTTPS names. If unset, it is the port of http.listen_tls, or else 443.",
-    "behind a port forward, clients reach the node at another port than the one it listens on",
+    "The port to use in redirects to HTTPS. If unset, it is the port of http.listen_tls, or else 443.",
+    "with port forwarding, clients connect to a different port than the node listens on",
 );
 
 pub(super) const CERTIFICATES: Key = optional(
     "certificates",
     Kind::Path,
     "/etc/postroad/certificates",
-    "A directory of certificates, each as NAME.pem with NAME.key. A client gets the one that has the name it asks for. \
-     The directory is read again when it changes.",
-    "each site can then have its own certificate, also a wildcard",
+    "A directory of certificates, each as NAME.pem with NAME.key. The node selects the certificate that matches the \
+     name that the client requests. The directory is reloaded when it changes.",
+    "each site can then have its own certificate, including a wildcard certificate",
 );
 
 pub(super) const CERTIFICATE: Key = optional(
@@ -79,7 +79,7 @@ pub(super) const CERTIFICATE: Key = optional(
     "/etc/postroad/http.pem",
     "A PEM file with a certificate and its chain, for every name that has no other certificate. It is reloaded when it \
      changes.",
-    "a renewed certificate then needs no restart",
+    "a certificate can then be renewed without a restart",
 );
 
 pub(super) const KEY: Key = optional(
@@ -102,8 +102,8 @@ pub(super) const PROXY_PROTOCOL_FROM: Key = optional(
     "proxy_protocol_from",
     Kind::Sources,
     "10.0.0.8, 10.2.0.0/24",
-    "Addresses and networks of TCP balancers that begin each connection with a PROXY header of version 1 or 2. The header \
-     is required from them, and read from nobody else.",
+    "Addresses and networks of TCP load balancers that start each connection with a PROXY v1 or v2 header. The header \
+     is required from these sources. Connections from other sources are not inspected.",
     "any other client could claim an address with such a header",
 );
 
@@ -117,8 +117,8 @@ pub(super) const REPEAT_WRITES: Key = switch(
 pub(super) const REUSE_CONNECTIONS: Key = switch(
     "reuse_connections",
     "on",
-    "Whether a connection to a replica is kept for further requests. With off, each request has its own.",
-    "a program that serves one connection at a time makes all others wait while that one is kept",
+    "Whether connections to a replica are reused (keep-alive). With off, each request uses a new connection.",
+    "a program that serves one connection at a time blocks all other connections while one is kept open",
 );
 
 pub(super) const INTERIM_ANSWERS: Key = Key {
@@ -127,24 +127,24 @@ pub(super) const INTERIM_ANSWERS: Key = Key {
     kind: Kind::Choice(&["on", "http2", "off"]),
     default: Some("on"),
     example: "http2",
-    summary: "Whether clients get a replica's interim answers, such as 103 Early Hints. With http2, only clients of \
-              HTTP/2 do.",
-    reason: "some libraries for HTTP/1.1 take an interim answer for the final one",
+    summary: "Whether a replica's interim responses, such as 103 Early Hints, are forwarded to clients. With http2, \
+              they are forwarded only to HTTP/2 clients.",
+    reason: "some HTTP/1.1 libraries mistake an interim response for the final response",
 };
 
 pub(super) const ERROR_PAGES: Key = optional(
     "error_pages",
     Kind::Path,
     "/etc/postroad/pages",
-    "A directory of pages for requests that nothing serves: NAME.html for a workload or link, and default.html for all \
-     others. A reload reads it again.",
-    "visitors otherwise see only a status, such as 503 Service Unavailable",
+    "A directory of error pages for requests that cannot be served: NAME.html for a workload or link, and default.html \
+     for all others. The directory is read again on reload.",
+    "clients otherwise see only a status, such as 503 Service Unavailable",
 );
 
 pub(super) const ACCESS_LOG: Key = switch(
     "access_log",
     "on",
-    "Whether the node's log has a line for each request.",
+    "Whether to write a line to the node's log for each request.",
     "these lines contain client addresses, and a busy host writes many",
 );
 
@@ -152,16 +152,16 @@ pub(super) const BODY_BYTES_MAX: Key = optional(
     "body_bytes_max",
     Kind::Number { min: 0, max: 1 << 40 },
     "104857600",
-    "The largest body of a request, in bytes. A larger one gets status 413. If unset or 0, a body may have any size.",
-    "the size has no unit (104857600 is 100 MiB); the node passes bodies on as they arrive, so the limit protects \
-     only the program",
+    "The maximum size of a request body, in bytes. Larger requests get status 413. If unset or 0, there is no limit.",
+    "the size is a plain number (104857600 is 100 MiB), and the limit protects only the application, because the node \
+     streams request bodies",
 );
 
 pub(super) const HEADER_BYTES_MAX: Key = limit(
     "header_bytes_max",
     (1 << 10, 1 << 20),
     "65536",
-    "The largest head of a request, which is its first line and all headers, in bytes. A larger one gets status 431.",
+    "The maximum total size of the request line and all headers, in bytes. Larger requests get status 431.",
     "the node holds a head in memory until it is complete, and cookies and tokens take some KiB",
 );
 
@@ -169,17 +169,18 @@ pub(super) const CONNECTIONS_MAX: Key = limit(
     "connections_max",
     REQUESTS,
     "10000",
-    "How many connections each HTTP port accepts at a time, and how many requests are in progress on both together. \
-     Further requests get status 503.",
-    "each takes memory and a file descriptor, which the node's links and replicas need too",
+    "The maximum number of concurrent connections on each HTTP port, and of concurrent requests on both ports \
+     together. Additional requests get status 503.",
+    "each connection uses memory and a file descriptor, which the node's links and replicas also need",
 );
 
 pub(super) const CLIENT_REQUESTS_MAX: Key = limit(
     "client_requests_max",
     REQUESTS,
     "500",
-    "How many requests one client address may have in progress. It may have twice as many connections to each port. \
-     Further requests get status 429. Behind http.trusted_proxies, the client is the one that the proxy names.",
+    "The maximum number of concurrent requests per client address. A client may open twice as many connections to each \
+     port. Additional requests get status 429. Behind http.trusted_proxies, the limit applies to the client address \
+     that the proxy reports.",
     "one client must not lock out the others, but a whole office may share one address",
 );
 
@@ -195,15 +196,16 @@ pub(super) const CLIENT_TIMEOUT_SECONDS: Key = limit(
     "client_timeout_seconds",
     SECONDS,
     "60",
-    "How long a client may take for the head of a request, pause in its body, or leave the answer unread. An \
-     incomplete request then gets status 408.",
-    "a client that has stalled holds a connection and a replica's attention",
+    "How long a client may take to send the request headers, pause while sending the body, or leave the response \
+     unread. An incomplete request then gets status 408.",
+    "a stalled client ties up a connection and a replica's resources",
 );
 
 pub(super) const ANSWER_TIMEOUT_SECONDS: Key = limit(
     "answer_timeout_seconds",
     SECONDS,
     "600",
-    "How long a replica has to begin its answer once it has the whole request, or to read more of its body.",
-    "a replica that hangs would hold its requests for ever, but reports and long polls take minutes",
+    "How long a replica may take to start its response after it has received the complete request, or to read more of \
+     the request body.",
+    "a replica that hangs would block its requests forever, but reports and long polls take minutes",
 );

@@ -8,8 +8,8 @@ pub(super) const LISTEN: Key = Key {
     kind: Kind::SocketAddress,
     default: None,
     example: "0.0.0.0:443",
-    summary: "The UDP port for clients of Media over QUIC, raw or over WebTransport. It needs media.certificate and \
-              media.key. If unset, this node is not a media balancer.",
+    summary: "The UDP address for Media over QUIC clients, which connect over raw QUIC or WebTransport. Requires \
+              media.certificate and media.key. If unset, this node is not a media balancer.",
     reason: "the port belongs to this host, and the cluster holds the table of media relays: postroad media publish \
              FILE",
 };

@@ -9,7 +9,7 @@ pub(super) const KEYS: Key = Key {
     default: None,
     // The example's 32 bytes are not a point on the curve, so nobody can sign with this key.
     example: "RWQAAAAAAAAAAAIAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAA",
-    summary: "The public keys, in minisign's format, whose signed releases this node installs in an update. If \
-              unset, the node installs none.",
-    reason: "a release runs with all the rights of the node, so only this host can say whose releases to trust",
+    summary: "The minisign public keys that this node trusts to sign the releases in an update. If unset, the node \
+              does not install any release.",
+    reason: "a release runs with all of the node's privileges, so only this host can decide whose releases to trust",
 };
