@@ -62,10 +62,10 @@ pub fn text(
     }
     text.family("postroad_build_info", "gauge", "The release of this node, in the label version. Always 1.")
         .value(&[("version", &stats.version)], 1);
-    text.gauge("postroad_format_level", "The cluster's format level, as far as the node knows it.", stats.level.0);
-    let help = "Workers that have ended without a handover since the node's service was started.";
+    text.gauge("postroad_format_level", "The cluster's format level, as last seen by this node.", stats.level.0);
+    let help = "Worker processes that exited without a handover since the node's service started.";
     text.counter("postroad_worker_restarts_total", help, worker::report().map_or(0, |report| report.restarts));
-    text.gauge("postroad_problems", "Problems that the node knows of.", stats.problems);
+    text.gauge("postroad_problems", "Number of problems known to this node.", stats.problems);
     text.gauge("postroad_flows", "Open connections (flows) of links and workloads at this node.", stats.flows.open);
     text.counter("postroad_flows_ended_total", "Flows that have closed at this node.", stats.flows.ended);
     refusals(&mut text, stats);
@@ -84,7 +84,7 @@ pub fn text(
 }
 
 fn certificates(text: &mut Text, expiries: &BTreeMap<String, u64>) {
-    let help = "When the certificate expires that this ingress shows for a host name.";
+    let help = "Expiry time of the certificate that this ingress serves for a host name.";
     let mut family = text.family("postroad_http_certificate_expires_timestamp_seconds", "gauge", help);
     for (host, seconds) in expiries {
         family.value(&[("host", host)], seconds);
@@ -92,7 +92,7 @@ fn certificates(text: &mut Text, expiries: &BTreeMap<String, u64>) {
 }
 
 fn requests(text: &mut Text, requests: &RequestCounts) {
-    let help = "HTTP requests that this ingress has answered, by workload, replica node and status class.";
+    let help = "HTTP requests that this ingress has handled, by workload, replica node and status class.";
     let mut family = text.family("postroad_http_requests_total", "counter", help);
     for ((workload, node, class), count) in &requests.answered {
         let class = format!("{class}xx");
@@ -138,7 +138,7 @@ fn refusals(text: &mut Text, stats: &NodeStats) {
 }
 
 fn stalls(text: &mut Text, stats: &NodeStats) {
-    let help = "What connections use of this node's budget for bytes that their readers have not taken.";
+    let help = "Bytes of this node's buffer budget that are in use for data that has not been read yet.";
     text.gauge("postroad_flow_buffered_bytes", help, stats.flows.buffered_bytes);
     let help = "How long connections stalled after losing their relay or lane, by cause.";
     let mut family = text.family("postroad_flow_stall_seconds", "histogram", help);
@@ -167,7 +167,7 @@ fn sessions(text: &mut Text, stats: &NodeStats) {
     for session in &stats.ways {
         family.value(&[("relay", &session.relay.to_string())], u8::from(session.up));
     }
-    let help = "Whether packets to a relay travel over TCP because UDP gets no answer.";
+    let help = "Whether packets to a relay travel over TCP because UDP gets no response.";
     let mut family = text.family("postroad_session_over_tcp", "gauge", help);
     for session in &stats.ways {
         family.value(&[("relay", &session.relay.to_string())], u8::from(session.over_tcp));
@@ -217,13 +217,13 @@ fn relay(text: &mut Text, stats: &NodeStats) {
     );
     text.counter("postroad_relay_packets_total", "Packets that this relay has forwarded.", relay.packets);
     text.counter("postroad_relay_bytes_total", "Bytes that this relay has forwarded.", relay.bytes);
-    let help = "Sessions at this relay of nodes that had had one before.";
+    let help = "Sessions opened by nodes that reconnected to this relay.";
     text.counter("postroad_relay_reconnects_total", help, relay.reconnects.unwrap_or_default());
     if let Some(bytes) = relay.memory_bytes {
         text.gauge("postroad_relay_memory_bytes", "Resident memory of this relay's worker.", bytes);
     }
     let mut family =
-        text.family("postroad_relay_refusals_total", "counter", "Requests that this relay has refused, by reason.");
+        text.family("postroad_relay_refusals_total", "counter", "Requests that this relay has rejected, by reason.");
     for (reason, count) in &relay.refused {
         family.value(&[("reason", reason)], count);
     }
@@ -237,7 +237,7 @@ fn watch(text: &mut Text, stats: &NodeStats) {
     if let Some(ends) = watch.lease_ends {
         text.gauge(
             "postroad_policy_lease_ends_timestamp_seconds",
-            "When the policy lease of the node expires.",
+            "When the node's policy lease expires.",
             seconds(ends),
         );
     }
@@ -251,7 +251,7 @@ fn watch(text: &mut Text, stats: &NodeStats) {
 }
 
 fn servers(text: &mut Text, known: &Servers<'_>) {
-    let help = "Whether the cluster gives a server new connections. Only control nodes export it.";
+    let help = "Whether the cluster routes new connections to a server. Control nodes only.";
     let mut family = text.family("postroad_server_reachable", "gauge", help);
     for (server, verdict) in &known.verdicts {
         family.value(&[("server", server.as_str())], u8::from(verdict.is_none()));
@@ -295,7 +295,7 @@ fn actors(text: &mut Text, rows: &[ActorRow], behaviors: &BTreeMap<String, Actor
     };
     counter("postroad_actor_turns_total", "Events that actors have handled.", |counts| counts.turns);
     counter("postroad_actor_restarts_total", "Restarts of actors.", |counts| counts.restarts);
-    counter("postroad_mailbox_refused_total", "Events refused by full mailboxes.", |counts| counts.refused);
+    counter("postroad_mailbox_refused_total", "Events rejected by full mailboxes.", |counts| counts.refused);
 }
 
 #[cfg(test)]

@@ -37,7 +37,7 @@ pub fn exposition(status: &BalancerStatus) -> String {
     let one = |value: f64| vec![(String::new(), value)];
     figure("uptime_seconds", "gauge", "Seconds since it started.", &one(status.uptime_ms as f64 / 1e3));
     let changes = one(status.generation as f64);
-    figure("primary_changes_total", "counter", "Changes of the primary that gets writes.", &changes);
+    figure("primary_changes_total", "counter", "Times that the primary has changed.", &changes);
     figure("generation", "counter", "The older name of postroad_database_primary_changes_total.", &changes);
     figure("primary_known", "gauge", "1 if there is a primary.", &one(f64::from(status.primary.is_some())));
     let old = one(status.old_write_connections as f64);
@@ -53,12 +53,12 @@ pub fn exposition(status: &BalancerStatus) -> String {
         ("node_healthy", "gauge", "1 if the node is healthy.", |node| Some(f64::from(node.report.healthy))),
         ("node_reads", "gauge", "1 if the node gets reads.", |node| Some(f64::from(node.report.reads))),
         ("node_epoch", "gauge", "The node's database epoch.", |node| Some(node.report.epoch as f64)),
-        ("node_connections", "gauge", "Open connections to the node, of all clients.", |node| {
+        ("node_connections", "gauge", "Open connections to the node from all clients.", |node| {
             Some(node.report.connections as f64)
         }),
-        ("node_connections_max", "gauge", "The node's own maximum.", |node| Some(node.report.connections_max as f64)),
-        ("node_active_sessions", "gauge", "Sessions that run a command.", |node| Some(node.report.active as f64)),
-        ("node_score", "gauge", "The load that is compared for reads.", |node| Some(node.score as f64)),
+        ("node_connections_max", "gauge", "Node connection limit.", |node| Some(node.report.connections_max as f64)),
+        ("node_active_sessions", "gauge", "Sessions running a command.", |node| Some(node.report.active as f64)),
+        ("node_score", "gauge", "Load score used to balance reads.", |node| Some(node.score as f64)),
         ("node_lag_bytes", "gauge", "Bytes behind the primary.", |node| node.report.lag_bytes.map(|lag| lag as f64)),
         ("node_lag_seconds", "gauge", "Seconds behind the primary.", |node| {
             node.report.lag_ms.map(|lag| lag as f64 / 1e3)

@@ -41,30 +41,30 @@ use super::page::{Page, prose, sources};
 const SECTIONS: [(&str, &str, &[&str]); 9] = [
     (
         "Status",
-        "Every node has these metrics.",
+        "Every node exports these metrics.",
         &["severity", "health", "problem", "tolerated", "build", "format", "worker"],
     ),
     (
         "Control plane",
-        "Only control nodes have the metrics of the leader and the term.",
+        "The leader and term metrics are exported only by control nodes.",
         &["control", "policy", "certificate"],
     ),
     (
         "Links",
-        "A flow is one connection of an application, and both of its end nodes count it. A tunnel is the request to open a flow.",
+        "A flow is one application connection, and is counted by the nodes at both ends. A tunnel is the request to open a flow.",
         &["link", "flow", "tunnel", "lane", "session", "circuit", "relay_flows", "relay_info"],
     ),
-    ("Relays", "Only nodes with the relay role have these metrics.", &["relay"]),
+    ("Relays", "Only nodes with the relay role export these metrics.", &["relay"]),
     (
         "Workloads",
-        "A series exists once the node has a workload or has passed on a request.",
+        "These series appear once the node has a workload or has forwarded a request.",
         &["workload", "http", "backup"],
     ),
-    ("Health checks", "A series exists once the cluster has a server to probe.", &["server", "postroad_knock"]),
+    ("Health checks", "These series appear once the cluster has a server to probe.", &["server", "postroad_knock"]),
     (
         "Database balancer",
-        "Each database balancer serves these metrics on its own admin port (`proxy.admin`), also if a node runs it. \
-         A *node* is a database server here.",
+        "Each database balancer serves these metrics on its own admin port (`proxy.admin`), even when it runs inside \
+         a node. In this section, *node* means a database server.",
         &["database"],
     ),
     (
@@ -75,7 +75,7 @@ const SECTIONS: [(&str, &str, &[&str]); 9] = [
     ),
     (
         "Actors",
-        "Actors are the internal parts of a node. Their figures help to analyze a fault.",
+        "Actors are the internal components of a node. These metrics help with troubleshooting.",
         &["actor", "mailbox"],
     ),
 ];
@@ -83,26 +83,26 @@ const SECTIONS: [(&str, &str, &[&str]); 9] = [
 const LABELS: &[(&str, &str)] = &[
     ("behavior", "The kind of actor."),
     ("cause", "Why the circuit or lane left its relay."),
-    ("circuit", "The number of a circuit to a peer, from 0."),
-    ("code", "The [code of a problem](errors.md#problems), or the class of an HTTP status, such as `2xx`."),
+    ("circuit", "The index of a circuit to a peer, starting at 0."),
+    ("code", "The [problem code](errors.md#problems), or the HTTP status class, such as `2xx`."),
     ("direction", "`sent` or `received`."),
     ("end", "This node's end of the tunnel: `consumer` or `target`."),
     ("host", "The host name of an `https://` address."),
     ("link", "The name of a link."),
     ("name", "The name of a relay."),
-    ("node", "The name of the node whose replica answered, or the id of a database server."),
+    ("node", "The name of the node whose replica responded, or the ID of a database server."),
     ("outcome", "`reached` or `failed`."),
     ("peer", "The number of the node at the other end, such as `n7`."),
     ("port", "The write port `rw` or the read port `ro`."),
-    ("reason", "The [code of a refusal](errors.md#errors), or why a lane has ended."),
+    ("reason", "The [error code](errors.md#errors) of a rejection, or why a lane was closed."),
     (
         "relay",
-        "The number of a relay's node, such as `n3`; `postroad_relay_info` has its name. For a media relay, its name.",
+        "The relay's node number, such as `n3`, which `postroad_relay_info` maps to a name. For a media relay, its name.",
     ),
     ("role", "`control` or `relay`."),
     (
         "scope",
-        "`cluster` for a problem in the view of the whole cluster, and `node` for one that this node has found in itself.",
+        "`cluster` for a problem in the cluster-wide status, or `node` for a problem that this node detected locally.",
     ),
     ("server", "The name of a server."),
     ("severity", "`ok`, `at risk`, `degraded` or `failing`."),
@@ -111,7 +111,7 @@ const LABELS: &[(&str, &str)] = &[
         "For a media relay: `up`, `returning`, `draining` or `down`. For a rollout: one of [its states](workloads.md#states). For `postroad_health`: a severity, with `well` for `ok`.",
     ),
     ("step", "A step of a probe, such as `connect`."),
-    ("subject", "What a problem is about, such as `link db`."),
+    ("subject", "The object that a problem affects, such as `link db`."),
     ("version", "The release and its commit."),
     ("workload", "The name of a workload."),
 ];
@@ -246,10 +246,11 @@ fn section_of(family: &Family) -> &'static str {
 fn the_reference_of_metrics_is_current() {
     let mut families = families();
     families.sort_by(|one, other| one.name.cmp(&other.name));
-    let mut page = Page::new("Metrics reference", "the metrics that the program serves");
+    let mut page = Page::new("Metrics reference", "the metrics that Postroad exports");
     page.paragraph(
-        "A node serves its metrics at `/metrics` of its console. [Monitoring](../monitoring.md) explains how to scrape \
-         them, and has alert rules and a dashboard. A histogram has the usual `_bucket`, `_sum` and `_count` series.",
+        "A node serves its metrics at `/metrics` on its console address. [Monitoring](../monitoring.md) explains how \
+         to scrape them, and provides alert rules and a dashboard. Histograms have the usual `_bucket`, `_sum` and \
+         `_count` series.",
     );
     page.contents(SECTIONS.into_iter().map(|(title, ..)| title).chain(["Labels"]));
     for (title, introduction, _) in SECTIONS {

@@ -127,7 +127,7 @@ impl Summary {
         }
         if let Some(Leadership { is_leader, term }) = self.leadership {
             text.gauge("postroad_control_leader", "Whether this control node is the leader.", u8::from(is_leader));
-            text.gauge("postroad_control_term", "The Raft term, which grows with each election.", term);
+            text.gauge("postroad_control_term", "The Raft term, which increases with each election.", term);
         }
         let mut family = text.family("postroad_relay_info", "gauge", "The name of each relay that the node knows.");
         for (relay, name) in &self.relay_names {
@@ -160,17 +160,17 @@ impl Summary {
     }
 
     fn write_replicas(&self, text: &mut Text) {
-        let help = "Replicas of a workload that run in the whole cluster; on control nodes.";
+        let help = "Running replicas of a workload across the cluster. Control nodes only.";
         let mut family = text.family("postroad_workload_replicas", "gauge", help);
         for (workload, counts) in &self.replicas {
             family.value(&[("workload", workload.as_str())], counts.running);
         }
-        let help = "Replicas of a workload that are healthy and get connections; on control nodes.";
+        let help = "Replicas of a workload that are healthy and receive connections. Control nodes only.";
         let mut family = text.family("postroad_workload_replicas_healthy", "gauge", help);
         for (workload, counts) in &self.replicas {
             family.value(&[("workload", workload.as_str())], counts.healthy);
         }
-        let help = "Replicas that a workload should have, or 0 if it was stopped; on control nodes.";
+        let help = "Desired number of replicas of a workload, or 0 if it is stopped. Control nodes only.";
         let mut family = text.family("postroad_workload_replicas_wanted", "gauge", help);
         for (workload, counts) in &self.replicas {
             family.value(&[("workload", workload.as_str())], counts.wanted);
@@ -178,12 +178,12 @@ impl Summary {
     }
 
     fn write_copies(&self, text: &mut Text) {
-        let help = "The age of the copy that a workload's standby has. No series without a copy; on control nodes.";
+        let help = "Age of the copy on a workload's standby. Absent if there is no copy. Control nodes only.";
         let mut family = text.family("postroad_workload_copy_age_seconds", "gauge", help);
         for (workload, copy) in &self.copies {
             family.value(&[("workload", workload.as_str())], copy.age_seconds);
         }
-        let help = "For how long that copy has paused the workload's replica; on control nodes.";
+        let help = "How long the standby's copy paused the workload's replica. Control nodes only.";
         let mut family = text.family("postroad_workload_copy_pause_seconds", "gauge", help);
         for (workload, copy) in &self.copies {
             family.value(&[("workload", workload.as_str())], f64::from(copy.pause_ms) / 1_000.0);
@@ -191,8 +191,8 @@ impl Summary {
     }
 
     fn write_backups(&self, text: &mut Text) {
-        let help = "The age of a workload's last backup, or with an empty workload the cluster's own. No series before \
-                    the first backup; on control nodes.";
+        let help = "Age of a workload's last backup, or of the cluster's last backup if the workload label is empty. \
+                    Absent before the first backup. Control nodes only.";
         let mut family = text.family("postroad_backup_age_seconds", "gauge", help);
         for (workload, seconds) in &self.backup_ages {
             family.value(&[("workload", workload.as_str())], seconds);
@@ -200,12 +200,12 @@ impl Summary {
     }
 
     fn write_revisions(&self, text: &mut Text) {
-        let help = "The number of a workload's current revision, which falls in a rollback; on control nodes.";
+        let help = "A workload's current revision number, which decreases on rollback. Control nodes only.";
         let mut family = text.family("postroad_workload_revision", "gauge", help);
         for (workload, (revision, _)) in &self.revisions {
             family.value(&[("workload", workload.as_str())], revision);
         }
-        let help = "The state of a workload's latest rollout. Only the current state has a series; on control nodes.";
+        let help = "The state of a workload's latest rollout. Only the current state has a series. Control nodes only.";
         let mut family = text.family("postroad_workload_rollout", "gauge", help);
         for (workload, state) in self.revisions.iter().filter_map(|(workload, (_, state))| Some((workload, (*state)?)))
         {
