@@ -164,6 +164,9 @@ impl JobRunner {
         };
         let ending = match transfer.for_move {
             Some(id) => {
+                // Wait before the copy starts. A standby that restarts is not noticed immediately on an idle stream,
+                // and the replica would then be stopped for a copy that cannot finish.
+                wait_for_one_offs(writers, custodian).await.map_err(Error::Failed)?;
                 self.send_copy_before_move(site, view, transfer, writers).await;
                 let stopped = stop_for_move(writers.clone(), rest_allowed, custodian.clone());
                 Ending::Move { id: id.0, stopped: Box::pin(stopped) }
@@ -328,18 +331,23 @@ async fn stop_for_move(
     rest_allowed: oneshot::Receiver<()>,
     custodian: Handle<Custodian>,
 ) -> Result<(), String> {
-    tokio::select! {
-        biased;
-        () = writers.wait_for_one_offs() => {}
-        () = sleep(&**custodian.clock(), ONE_OFFS_WAIT) => {
-            return Err("a one-off command of the workload still runs. Move it when that has ended".to_owned());
-        }
-    }
+    // Another command may have started during the copy.
+    wait_for_one_offs(&writers, &custodian).await?;
     let _ = custodian.send(Event::AwaitsStop);
     if rest_allowed.await.is_err() {
         return Err("the move was given up".to_owned());
     }
     writers.shut_gate_and_wait().await
+}
+
+async fn wait_for_one_offs(writers: &Writers, custodian: &Handle<Custodian>) -> Result<(), String> {
+    tokio::select! {
+        biased;
+        () = writers.wait_for_one_offs() => Ok(()),
+        () = sleep(&**custodian.clock(), ONE_OFFS_WAIT) => {
+            Err("a one-off command of the workload is still running. Move the workload after it has finished".to_owned())
+        }
+    }
 }
 
 /// A bounded list of the symlinks that point to files outside the copied data.
