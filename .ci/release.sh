@@ -97,7 +97,8 @@ release_area() {
 release_simulation() {
     step 'simulation: 200 seeds'
     "$built/simulations" sweep 200
-    step "simulation: the README's seed repeats in another process"
+    step 'simulation: seeds repeat in another process'
+    "$built/simulations" meta 13
     "$built/simulations" meta 17
     step 'simulation: leases, and their planted defects'
     "$built/simulations" lease 2000

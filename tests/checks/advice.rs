@@ -3,9 +3,10 @@
 
 use std::path::Path;
 
-use clap::{CommandFactory, Parser, error::ErrorKind};
-use postroad::cli::Cli;
+use clap::error::ErrorKind;
 use postroad_test_support::{advised::commands, source};
+
+use crate::parser::{ROOT, parse};
 
 /// Values that may replace a `{}` placeholder: a name, a number, an address, a name with an address, a role, nothing,
 /// or flags.
@@ -80,14 +81,14 @@ fn filled(line: &str) -> Vec<String> {
 fn parses(words: &[&str]) -> bool {
     let line = PLACEHOLDERS.iter().fold(words.join(" "), |line, (placeholder, value)| line.replace(placeholder, value));
     let names = |error: &clap::Error| {
-        let mut command = Some(Cli::command());
+        let mut command = Some(&*ROOT);
         for word in words {
-            command = command.and_then(|command| command.find_subcommand(word).cloned());
+            command = command.and_then(|command| command.find_subcommand(word));
         }
         error.kind() == ErrorKind::MissingRequiredArgument && command.is_some_and(|it| !it.has_subcommands())
     };
     filled(&line).iter().any(|line| {
-        let parsed = Cli::try_parse_from(["postroad"].into_iter().chain(line.split_whitespace()));
+        let parsed = parse(line.split_whitespace());
         parsed.as_ref().err().is_none_or(names)
     })
 }
@@ -95,8 +96,7 @@ fn parses(words: &[&str]) -> bool {
 /// The problem with a recommended command, if any. Prose may follow the command, as in `postroad top shows it`.
 pub(crate) fn wrong(line: &str) -> Option<String> {
     let words: Vec<&str> = line.split_whitespace().collect();
-    let root = Cli::command();
-    let noun = root.find_subcommand(words[0])?;
+    let noun = ROOT.find_subcommand(words[0])?;
     if let ["explain", "link" | "relay" | "node", _, ..] = words[..] {
         return Some("it takes names alone".to_owned());
     }

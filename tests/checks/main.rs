@@ -8,6 +8,7 @@ mod builds;
 mod config;
 mod docs;
 mod fuzz;
+mod parser;
 mod source;
 mod stored;
 mod tidy;

@@ -1,12 +1,9 @@
 //! Runs every `postroad …` command in the manual through the real CLI parser.
 
-use clap::{
-    CommandFactory, Parser,
-    error::{ContextKind, ContextValue, ErrorKind},
-};
-use postroad::cli::Cli;
+use clap::error::{ContextKind, ContextValue, ErrorKind};
 
 use super::markdown::manual;
+use crate::parser::{ROOT, parse};
 
 /// Values that a reader might substitute for a placeholder.
 const VALUES: [&str; 10] = [
@@ -94,9 +91,9 @@ fn arguments(words: &[String]) -> Option<Vec<String>> {
         _ => return None,
     };
     let mut arguments = words[at + 1..].to_vec();
-    let mut command = Cli::command();
+    let mut command = &*ROOT;
     for word in &words[at + 1..] {
-        command = command.find_subcommand(word).cloned().unwrap_or(command);
+        command = command.find_subcommand(word).unwrap_or(command);
     }
     for (name, value) in words[..first].iter().filter_map(|word| word.split_once('=')) {
         let flag = command.get_arguments().find(|it| it.get_env().is_some_and(|variable| variable == name));
@@ -119,7 +116,7 @@ fn is_placeholder(word: &str) -> bool {
 /// The parser's error for the arguments, if any. Prose may mention a command without all its required arguments.
 fn wrong(arguments: &[String], may_be_partial: bool) -> Option<String> {
     let may_be_partial = may_be_partial || arguments.iter().any(|word| is_ellipsis(word));
-    let error = Cli::try_parse_from(["postroad"].into_iter().chain(arguments.iter().map(String::as_str))).err()?;
+    let error = parse(arguments.iter().map(String::as_str)).err()?;
     let context = |kind| match error.get(kind) {
         Some(ContextValue::String(text)) => vec![text.as_str()],
         Some(ContextValue::Strings(texts)) => texts.iter().map(String::as_str).collect(),

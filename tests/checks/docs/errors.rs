@@ -112,9 +112,10 @@ fn every_code_of_the_sources_is_explained() {
 #[test]
 fn every_explained_code_is_used_with_its_severity() {
     let code = codes::product(sources()).concat();
+    let quoted: BTreeSet<&str> = code.split('"').collect();
     let mut bad = Vec::new();
     for section in listed() {
-        let unused = section.codes.keys().filter(|name| !code.contains(&format!("\"{name}\"")));
+        let unused = section.codes.keys().filter(|name| !quoted.contains(name.as_str()));
         bad.extend(unused.map(|name| format!("{name} is not in the sources")));
     }
     let problems = listed().into_iter().find(|section| section.title == PROBLEMS).expect("the list has problems");
