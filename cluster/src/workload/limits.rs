@@ -1,265 +1,279 @@
-//! Every bound of workloads and its reason.
+//! The limits of workloads, each with its reason.
 
 use core::time::Duration;
 
 pub use crate::deprecated::in_workload_limits::*;
 
-/// The most workloads in a cluster, so that a node that runs all of them can report on them in one message.
+/// The maximum number of workloads in a cluster. A node that runs all of them can still report on them in one message.
 pub const WORKLOADS_MAX: usize = 500;
 
-/// The most workloads with a lease. For each of them, every node that stands by asks each voting relay once a second,
-/// and the lease holder twice.
+/// The maximum number of workloads with a lease. For each of them, every spare node queries each voting relay once a
+/// second, and the lease holder does so twice a second.
 pub const LEASED_MAX: usize = 200;
 
-/// The most bytes of the addresses and nodes that all workloads list, so that the cluster's state fits one message.
+/// The maximum total size of the addresses and nodes that all workloads list. It keeps the cluster state within one
+/// message.
 pub const ADDRESS_BYTES_OF_ALL_MAX: usize = 1 << 20;
 
-/// The most replicas of one workload: one on each server of a large fleet.
+/// The maximum number of replicas of one workload. It allows one replica on each server of a large fleet.
 pub const REPLICAS_MAX: u32 = 500;
 
-/// The most replicas of all workloads without a lease together. The leader checks each of them every second.
+/// The maximum total number of replicas without a lease. The leader checks each of them every second.
 pub const REPLICAS_OF_ALL_MAX: u32 = 2_000;
 
-/// The most replicas without a lease that other nodes connect to, in all workloads together. Each relay's policy lists
-/// the consumers of every such replica, and of two spares for each workload.
+/// The maximum total number of replicas without a lease that other nodes connect to. Each relay's policy lists the
+/// consumers of every such replica, and of two spares per workload.
 pub const REPLICAS_REACHED_MAX: u32 = 200;
 
-/// The most nodes that a workload without a lease may list: a spare node for each replica.
+/// The maximum number of nodes that a workload without a lease can list. It allows a spare node for each replica.
 pub const NODES_MAX: usize = 2 * REPLICAS_MAX as usize;
 
-/// The default and shortest time for which a node must be unreachable before its replica is replaced. Nodes report
-/// every 5 s.
+/// The default and minimum time for which a node must be unreachable before its replica is replaced. Nodes report every
+/// 5 s.
 pub const REPLACE_AFTER_SECONDS: u32 = 15;
 
-/// The longest time that a workload can be set to wait before an unreachable node's replica is replaced.
+/// The maximum configurable delay before the replica of an unreachable node is replaced.
 pub const REPLACE_AFTER_SECONDS_MAX: u32 = 3_600;
 
-/// The longest drain of a replica, so that a change of many replicas still finishes within hours.
+/// The maximum drain time of a replica. It lets a rollout of many replicas finish within hours.
 pub const DRAIN_SECONDS_MAX: u32 = 600;
 
-/// The largest body of a request that an ingress collects for a workload. It takes that much of the ingress's disk.
+/// The maximum size of a request body that the ingress buffers. The body uses that much disk space on the ingress node.
 #[doc(hidden)]
 pub const REQUEST_BUFFER_BYTES_MAX: u64 = 1 << 30;
 
-/// The longest delay before a workload returns to its preferred node.
+/// The maximum delay before a workload fails back to its preferred node.
 pub const FAILBACK_SECONDS_MAX: u32 = 3_600;
 
-/// The shortest time between two returns of a workload to a preferred node. A node that keeps failing then causes at
-/// most four moves an hour.
+/// The minimum time between two failbacks of a workload. A node that keeps failing therefore causes at most four moves
+/// an hour.
 pub const FAILBACK_INTERVAL: Duration = Duration::from_mins(30);
 
-/// The most workloads whose replicas are placed or replaced at a time (AV-62), so that losing a node does not make all
-/// others start programs at once.
+/// The maximum number of workloads whose replicas are placed or replaced concurrently (AV-62). It prevents the loss of
+/// a node from making all other nodes start programs at the same time.
 pub const CHANGING_MAX: usize = 4;
 
-/// How long a replica that does not come up counts against [`CHANGING_MAX`], so that a broken program does not block
-/// the recovery of others.
+/// How long a replica that fails to start counts against [`CHANGING_MAX`]. A broken program therefore does not block
+/// the recovery of other workloads.
 pub const CHANGING_FOR: Duration = Duration::from_secs(30);
 
-/// A replica that has not served for this long moves to another node, if other replicas serve. Large programs take
-/// minutes to start.
+/// How long a replica may fail to serve before it moves to another node, if other replicas are serving. Large programs
+/// take minutes to start.
 pub const FAILING_AFTER: Duration = Duration::from_mins(5);
 
-/// While no replica serves, one moves if it has failed so often on its node, and has not served for
-/// [`UNSTARTABLE_AFTER`]. A strict replica moves after as many failures.
+/// If no replica is serving, a replica moves once it has failed this many times on its node and has not served for
+/// [`UNSTARTABLE_AFTER`]. A strict replica moves after the same number of failures.
 pub(super) const UNSTARTABLE_FAILURES: u32 = 3;
 
-/// By then a node has tried five times, with the default delays.
+/// With the default delays, a node has made five attempts by this time.
 pub(super) const UNSTARTABLE_AFTER: Duration = Duration::from_secs(10);
 
-/// How long a node whose replica failed to serve gets no replica of the same program.
+/// How long a node gets no replica of a program after that program failed to serve on it.
 pub const FAILED_FOR: Duration = Duration::from_hours(1);
 
-/// The default time for which a replica must be healthy to prove its revision. Most bad versions fail sooner.
+/// The default time for which a replica must stay healthy to prove its revision. Most bad versions fail sooner.
 pub const PROVE_AFTER_SECONDS: u32 = 60;
 
-/// The same for the first replica of a restart. Most restarts change nothing, and somebody waits for each.
+/// The default trial period for the first replica of a restart. Most restarts change nothing, and an operator is
+/// waiting for each.
 #[doc(hidden)]
 pub const RESTART_PROVE_AFTER_SECONDS: u32 = 10;
 
-/// The longest such time, so that a rollout still ends within hours.
+/// The maximum trial period. It lets a rollout finish within hours.
 pub const PROVE_AFTER_SECONDS_MAX: u32 = 3_600;
 
-/// A rollout, and likewise its rollback, is given up after this many failed attempts (AV-24).
+/// The number of failed attempts after which a rollout or its rollback is aborted (AV-24).
 pub const ROLLOUT_ATTEMPTS_MAX: usize = 3;
 
-/// A rollout is given up when it has come no further for this long (AV-24), beyond the time that its settings allow for
-/// replacing and proving one replica.
+/// How long a rollout may make no progress before it is aborted (AV-24). This is in addition to the time that its
+/// settings allow for replacing and proving one replica.
 pub const ROLLOUT_STALLS_AFTER: Duration = Duration::from_mins(15);
 
-/// How long the command before a rollout may run. That builds an index on a large table, and a command that waits for a
-/// lock does not hold up a deploy for ever.
+/// The timeout of the `--before-rollout` command. It is long enough to index a large table, and keeps a command that
+/// waits for a lock from blocking a deploy forever.
 #[doc(hidden)]
 pub const BEFORE_ROLLOUT_TIMEOUT: Duration = Duration::from_hours(1);
 
-/// The longest such command, in bytes. More belongs in a script.
+/// The maximum length of the `--before-rollout` command, in bytes. A longer command belongs in a script.
 pub(super) const BEFORE_ROLLOUT_BYTES_MAX: usize = 1 << 10;
 
-/// How long a strict replica has run before that command is put beside it. One that cannot run has stopped by then.
+/// How long a strict replica must have been running before the `--before-rollout` command starts next to it. A replica
+/// that cannot run has exited by then.
 pub(super) const STEADY_RUNNER: Duration = Duration::from_secs(2);
 
-/// The most failed replicas in one proposal of the leader. Each carries some output, and the proposal must fit a log
-/// entry.
+/// The maximum number of failed replicas in one proposal by the leader. Each includes some output, and the proposal
+/// must fit in a log entry.
 pub const FAILURES_PROPOSED_MAX: usize = 64;
 
-/// The most revisions, and the most rollouts, that a workload keeps. Operators rarely go back further.
+/// The maximum number of revisions, and of rollouts, that a workload keeps. Operators rarely roll back further.
 pub const HISTORY_MAX: usize = 10;
 
-/// The most backups of a workload whose revisions the log records. This covers the nightly backups that retention keeps.
+/// The maximum number of a workload's backups whose revisions are recorded. This covers the nightly backups that
+/// retention keeps.
 #[doc(hidden)]
 pub const RECORDED_BACKUPS_MAX: usize = 10;
 
-/// The most bytes of the revisions and rollouts of all workloads, so that the cluster's state fits one message. There is
-/// room for two revisions of each workload at [`SPEC_BYTES_OF_ALL_MAX`].
+/// The maximum total size of the revisions and rollouts of all workloads. It keeps the cluster state within one
+/// message, and allows two revisions of each workload at [`SPEC_BYTES_OF_ALL_MAX`].
 pub const HISTORY_BYTES_OF_ALL_MAX: usize = 5 * SPEC_BYTES_OF_ALL_MAX / 2;
 
-/// How long a replica without a lease keeps running without its node's Postroad process. An upgrade or repair takes
-/// less, and replicas left by a removed node do stop.
+/// How long a replica without a lease keeps running while its node's Postroad process is down. This is long enough for
+/// an upgrade or a repair, and ensures that the replicas of a removed node eventually stop.
 pub const OUTLIVES_NODE: Duration = Duration::from_mins(10);
 
-/// How long a removed node's replicas may still run: it may hear of its removal late, or never, and the replicas
-/// outlive it.
+/// How long the replicas of a removed node may still be running. The node may learn of its removal late or never, and
+/// its replicas keep running after it stops.
 pub const OUTLIVES_REMOVAL: Duration = OUTLIVES_NODE.saturating_add(Duration::from_mins(1));
 
-/// The shortest lease that a holder asks for before a reload. With fast failover, the replica then lasts for 10 s
-/// without a worker. If the host dies meanwhile, the takeover comes after this time.
+/// The minimum lease that a holder requests before a reload. With fast failover, the replica then keeps running for 10
+/// s without a worker. If the host dies during the reload, failover takes this long.
 pub const RELOAD_LEASE: Duration = Duration::from_secs(15);
 
-/// How long a reload waits for containers that start, strict replicas that stop, and commands in replicas. Most of them
-/// take less, and the reload is deferred for the others.
+/// How long a reload waits for starting containers, stopping strict replicas, and commands in replicas. Most finish
+/// sooner. Otherwise, the reload is deferred.
 pub const RELOAD_WAIT: Duration = Duration::from_secs(10);
 
-/// How long a node that stops waits for the open connections of its replicas. Most requests take less, and the
-/// connections of a pool never close.
+/// How long a stopping node waits for the open connections of its replicas. Most requests finish sooner, and pooled
+/// connections never close.
 pub const REQUESTS_WAIT: Duration = Duration::from_secs(5);
 
-/// How often a node tells the keeper of a replica without a lease that the node is still running.
+/// How often a node sends a heartbeat to the keeper of a replica without a lease.
 pub const OUTLIVES_INTERVAL: Duration = Duration::from_mins(1);
 
-/// How long a replica without a lease has to stop by itself when its node's process is gone for good.
+/// How long a replica without a lease has to shut down when its node's process does not return.
 pub const STOP_GRACE: Duration = Duration::from_secs(10);
 
-/// The default time that a replica has for a planned stop: enough to save a few gigabytes.
+/// The default timeout for a planned stop of a replica. It is long enough to save a few gigabytes.
 pub const STOP_TIMEOUT_SECONDS: u32 = 30;
 
-/// The longest stop timeout of a workload. In strict mode, no other replica runs meanwhile.
+/// The maximum stop timeout of a workload. In strict mode, no other replica runs during the stop.
 pub const STOP_TIMEOUT_SECONDS_MAX: u32 = 3_600;
 
-/// How long a node reports that it killed a replica, after it may no longer run that workload.
+/// How long a node keeps reporting that it killed a replica, after it is no longer allowed to run that workload.
 pub const KILL_REPORTED_FOR: Duration = Duration::from_hours(1);
 
-/// The most nodes that stand by for a workload with a lease. That many do not fail at once, and each asks all voting
-/// relays every second.
+/// The maximum number of spare nodes of a workload with a lease. That many nodes rarely fail together, and each queries
+/// all voting relays every second.
 pub const CANDIDATES_MAX: usize = 8;
 
-/// The shortest time between two automatic changes of the nodes that stand by for a workload.
+/// The minimum time between two automatic changes to a workload's spare nodes.
 pub const CANDIDATES_INTERVAL: Duration = Duration::from_mins(1);
 
-/// The most nodes whose programs connect to one workload. Each has a circuit to every node that may run it.
+/// The maximum number of nodes whose programs connect to one workload. Each has a circuit to every node that may run
+/// the workload.
 pub const CONSUMERS_MAX: usize = 32;
 
-/// The most HTTP addresses of one workload on one node. Each request is compared with all of them.
+/// The maximum number of HTTP addresses of one workload on one node. Each request is compared with all of them.
 pub const HTTP_ADDRESSES_MAX: usize = 64;
 
-/// The longest HTTP address of a workload, in bytes. A host name has at most 253.
+/// The maximum length of a workload's HTTP address, in bytes. A host name has at most 253 bytes.
 pub const HTTP_ADDRESS_BYTES_MAX: usize = 400;
 
-/// The longest path of a workload's health check, in bytes. It is sent to every node that may run the workload.
+/// The maximum length of a workload's health check path, in bytes. The path is sent to every node that may run the
+/// workload.
 pub const HEALTH_PATH_BYTES_MAX: usize = 200;
 
-/// The most replicas that one HTTP request is tried on (AV-42).
+/// The maximum number of replicas that one HTTP request is tried on (AV-42).
 pub const REQUEST_TRIES_MAX: u32 = 5;
-/// How long an HTTP request is retried on other replicas, so that its client does not wait for ever.
+/// How long an HTTP request is retried on other replicas. It keeps the client from waiting forever.
 pub const REQUEST_TRIES_FOR: Duration = Duration::from_secs(10);
 
-/// How long the ingress keeps an idle connection to a replica. Servers keep one for 2 s or more, so no request crosses
-/// their close, and a replica that stops does not wait for longer.
+/// How long the ingress keeps an idle connection to a replica. Servers keep idle connections for at least 2 s, so a
+/// request never races with their close. A stopping replica waits no longer than this for idle connections.
 pub const IDLE_CONNECTION_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The most idle connections of the ingress to one replica. Each takes a file descriptor there.
+/// The maximum number of idle connections from the ingress to one replica. Each uses a file descriptor in the replica.
 pub const IDLE_CONNECTIONS_MAX: usize = 1_024;
 
-/// The fewest relays that vote on a workload's lease. With three, one may fail.
+/// The minimum number of relays that vote on a workload's lease. Three voters tolerate one failure.
 pub const VOTERS_MIN: usize = 3;
 
-/// The most relays that vote on a workload's lease. With five, two may fail.
+/// The maximum number of relays that vote on a workload's lease. Five voters tolerate two failures.
 pub const VOTERS_MAX: usize = 5;
 
-/// The most bytes of a workload's command and environment: room for a few certificates, and half of the largest API
-/// request.
+/// The maximum size of a workload's command and environment. This is enough for a few certificates, and is half the
+/// size of the largest API request.
 pub const SPEC_BYTES_MAX: usize = 32 << 10;
 
-/// The most bytes of the commands and environments of all workloads together. Every control node holds them.
+/// The maximum total size of the commands and environments of all workloads. Every control node stores them.
 pub const SPEC_BYTES_OF_ALL_MAX: usize = 1 << 20;
 
-/// The most words in a workload's command.
+/// The maximum number of words in a workload's command.
 pub const WORDS_MAX: usize = 1_000;
 
-/// The most environment variables of a workload. More belong in a file.
+/// The maximum number of environment variables of a workload. Use a file if you need more.
 pub const VARIABLES_MAX: usize = 1_000;
 
-/// The longest name of a replica's user or group, in bytes, as in `LOGIN_NAME_MAX` of Linux.
+/// The maximum length of a replica's user or group name, in bytes. It matches `LOGIN_NAME_MAX` on Linux.
 pub const ACCOUNT_BYTES_MAX: usize = 255;
 
-/// The longest path of a replica's working directory or environment file, in bytes. Every revision holds both.
+/// The maximum length of the path of a replica's working directory or environment file, in bytes. Every revision stores
+/// both paths.
 pub const SETTING_PATH_BYTES_MAX: usize = 1_024;
 
-/// The most services of a Compose project, and the most containers of an original. One keeper watches all of them.
+/// The maximum number of services in a Compose project, and of containers in an original. One keeper watches all of
+/// them.
 pub const SERVICES_MAX: usize = 64;
 
-/// The longest name of a service, container or project, in bytes. Compose joins two of them to a container's name.
+/// The maximum length of a service, container or project name, in bytes. Compose combines two such names into a
+/// container's name.
 pub const SERVICE_BYTES_MAX: usize = 128;
 
-/// The longest name of an image, in bytes: a repository of 255, a tag of 128, and a digest.
+/// The maximum length of an image name, in bytes. It allows 255 bytes for the repository, 128 for the tag, and a
+/// digest.
 pub const IMAGE_NAME_BYTES_MAX: usize = 512;
 
-/// How many spare nodes a workload without a lease has, with its images: one to take over, and one in case both fail.
+/// The number of spare nodes that keep the images of a workload without a lease. One spare takes over, and the second
+/// covers the failure of the first.
 pub const STANDBYS: usize = 2;
 
-/// The pause between two rounds in which a spare without a leader asks the voters, and how long they have to answer. A
-/// replacement comes about two rounds after its time.
+/// How often a spare queries the voters while there is no leader, and how long they have to respond. A replacement
+/// starts about two rounds after it is due.
 #[doc(hidden)]
 pub const SPARE_ROUND: Duration = Duration::from_secs(1);
 
-/// How many rounds a spare lets pass for each one before it. A claim takes one, and its votes show in the next.
+/// The number of rounds that a spare waits for each spare ahead of it. A claim takes one round, and its votes are
+/// visible in the next.
 pub(super) const SPARE_ROUNDS_APART: usize = 3;
 
-/// After a longer time without a majority's answers, a spare times every absence anew: a node may have been back.
+/// If a quorum has not responded for longer than this, a spare restarts the timers of all absent nodes, because a node
+/// may have returned in the meantime.
 pub(super) const SPARE_ROUNDS_GAP: Duration = Duration::from_secs(5);
 
-/// How many more nodes are tried when standbys cannot prepare, so that a broken image is not pulled by a whole fleet.
+/// The number of additional nodes that are tried when spares fail to prepare. It keeps an entire fleet from pulling a
+/// broken image.
 pub const STANDBYS_UNREADY_MAX: usize = 6;
 
-/// How long a change waits for the images of a node that it could do without. Most pulls take less.
+/// How long a change waits for the images of a node that it does not strictly need. Most pulls finish sooner.
 pub const PREPARATION_WAIT: Duration = Duration::from_mins(2);
 
-/// How long a replica that does not serve waits for its engine or its images before a prepared node takes over. An
-/// engine restarts in less (AV-33).
+/// How long a replica that is not serving waits for its engine or its images before a prepared node takes over. An
+/// engine restarts in less time (AV-33).
 pub const ENGINE_WAIT: Duration = Duration::from_mins(1);
 
-/// The longest command that the audit records of a `workload exec`, in bytes.
+/// The maximum length of a `workload exec` command in the audit log, in bytes.
 pub const EXEC_NOTE_BYTES_MAX: usize = 200;
 
-/// The most links of one workload. Each has a listener in each of its containers.
+/// The maximum number of links of one workload. Each link has a listener in each of the workload's containers.
 pub const LINKS_OF_ONE_MAX: usize = 32;
 
-/// The most pairs of nodes that the links of all containers may connect, apart from spares. Every relay's policy lists
-/// them.
+/// The maximum number of node pairs that the links of all containers may connect, excluding spares. Every relay's
+/// policy lists these pairs.
 pub const LINKED_PAIRS_MAX: usize = 40_000;
 
-/// How many of the nodes that have pinned images, and how many of its hosts, give a workload's images to the others. Each
-/// holds a circuit with every host.
+/// The number of a workload's hosts, and of the nodes that pinned its images, that serve the images to other hosts.
+/// Each has a circuit to every host.
 pub const IMAGE_SOURCES_MAX: usize = 3;
 
-/// The lower limits of format level 1. Control nodes of release 0.1.0 apply the same log, and refuse more.
+/// The lower limits of format level 1. Control nodes of release 0.1.0 apply the same log, and reject larger values.
 pub mod level_1 {
     /// Workloads of a cluster.
     pub const WORKLOADS_MAX: usize = 100;
     /// Replicas of one workload.
     pub const REPLICAS_MAX: u32 = 32;
-    /// Replicas of all workloads that have several.
+    /// Replicas of all workloads without a lease.
     pub const REPLICAS_OF_ALL_MAX: u32 = 200;
-    /// Nodes that can be named.
+    /// Nodes that a workload can list.
     pub const NODES_MAX: usize = 64;
     /// The command and the environment.
     pub const SPEC_BYTES_MAX: usize = 8 << 10;
@@ -269,124 +283,133 @@ pub mod level_1 {
     pub const HTTP_ADDRESSES_MAX: usize = 8;
 }
 
-/// The lowest memory limit of a workload. No program runs in less.
+/// The minimum memory limit of a workload. No program runs with less memory.
 pub const MEMORY_BYTES_MIN: u64 = 1 << 20;
 
-/// The longest reason that a node reports for the stop of a replica, in bytes.
+/// The maximum length of the reason that a node reports for a stopped replica, in bytes.
 pub const END_BYTES_MAX: usize = 200;
 
 /// How often the leader checks whether a workload needs a change.
 pub const PLAN_INTERVAL: Duration = Duration::from_secs(1);
 
-/// How long a node's report on its workloads counts as current. After this time, three reports in a row are missing.
+/// How long a node's report on its workloads is considered current. After this time, three consecutive reports are
+/// missing.
 pub const REPORT_LASTS: Duration = Duration::from_secs(15);
 
-/// A longer gap between two reports of a node means that the node was away. Reports come every five seconds.
+/// A longer gap between two reports means that the node was unreachable. Nodes report every five seconds.
 pub const REPORT_PAUSE: Duration = Duration::from_millis(7_500);
 
-/// A relay that is unreachable for this long is replaced as a voter, and a node as a candidate: a host that is being
-/// restarted or updated is back earlier.
+/// How long a voting relay or a spare node must be unreachable before it is replaced. A host that is being restarted or
+/// updated returns sooner.
 pub const REPLACED_AFTER: Duration = Duration::from_mins(10);
 
 /// How long other nodes wait for the node that was chosen to start a replica, after the longest lease has expired.
 pub const ONLY_NODE_WAITS: Duration = Duration::from_secs(5);
 
-/// How long a relay gets no new vote on a lease whose holder did not reach it. Each try leaves the lease without a spare
-/// vote for about a minute.
+/// How long a relay is not chosen as a voter again after the lease holder failed to reach it. Each attempt leaves the
+/// lease without a redundant vote for about a minute.
 #[doc(hidden)]
 pub const VOTER_RETRY_AFTER: Duration = Duration::from_hours(1);
 
-/// The wait between two changes of a workload's voting relays, in addition to the longest lease.
+/// The delay between two changes to a workload's voting relays, in addition to the longest lease.
 pub const VOTERS_WAIT: Duration = Duration::from_secs(1);
 
-/// The most bytes that a report has on the state of one service. A project may have [`SERVICES_MAX`] of them.
+/// The maximum size of one service's state in a report. A project can have [`SERVICES_MAX`] services.
 #[doc(hidden)]
 pub const SERVICE_STATE_BYTES_MAX: usize = 160;
 
-/// How often an owner copies its data by default. Each copy pauses the replica, and a promotion loses this much.
+/// The default interval between copies of a workload's data. Each copy pauses the replica, and a promotion loses up to
+/// this much time of writes.
 #[doc(hidden)]
 pub const COPY_EVERY_SECONDS: u32 = 300;
 
-/// How long a copy may pause a replica by default. Requests wait that out, and no health check fails.
+/// The default limit on how long a copy may pause a replica. Requests wait for that long without failing, and so do
+/// health checks.
 #[doc(hidden)]
 pub const MAX_PAUSE_MS: u32 = 1_000;
 
-/// The shortest time between two copies. Each pauses the replica, and reads the stamps of all files.
+/// The minimum interval between copies. Each copy pauses the replica and reads the metadata of all files.
 #[doc(hidden)]
 pub const COPY_EVERY_SECONDS_MIN: u32 = 1;
 
-/// The longest time between two copies. An older copy is no standby's job, but a backup's.
+/// The maximum interval between copies. For longer intervals, use backups instead of a standby.
 #[doc(hidden)]
 pub const COPY_EVERY_SECONDS_MAX: u32 = 86_400;
 
-/// The shortest pause that can be allowed for a copy. Freezing and thawing alone take about that long.
+/// The lowest limit that can be set for a copy's pause. Freezing and thawing the replica alone take about that long.
 #[doc(hidden)]
 pub const MAX_PAUSE_MS_MIN: u32 = 10;
 
-/// The longest pause that can be allowed for a copy. Clients and health checks give up by then.
+/// The highest limit that can be set for a copy's pause. Clients and health checks time out by then.
 #[doc(hidden)]
 pub const MAX_PAUSE_MS_MAX: u32 = 30_000;
 
-/// The shortest silence of an owner before an automatic promotion. A reboot takes less, and must not cost data.
+/// The minimum time for which an owner must be unreachable before an automatic promotion. A reboot takes less time, and
+/// must not cause data loss.
 #[doc(hidden)]
 pub const PROMOTE_AFTER_SECONDS_MIN: u32 = 120;
 
-/// The most directories in which a process keeps data. Each is in the view of every listed node.
+/// The maximum number of data directories of a process workload. Each is included in the snapshot of every listed node.
 #[doc(hidden)]
 pub const DIRECTORIES_MAX: usize = 16;
 
-/// A move is given up when its copy has come no further for this long. Images may take as long to arrive.
+/// How long a move's copy may make no progress before the move is aborted. The same timeout applies to fetching its
+/// images.
 #[doc(hidden)]
 pub const MOVE_STALLS_AFTER: Duration = Duration::from_mins(10);
 
-/// The same for a move or promotion while no replica may run, beyond the time that the replica has to stop. A large
-/// journal is applied in less.
+/// How long a move or promotion may make no progress while the workload is down, in addition to the stop timeout.
+/// Applying a large journal takes less time.
 #[doc(hidden)]
 pub const CLOSED_STALLS_AFTER: Duration = Duration::from_mins(2);
 
-/// The wait before the leader tries a failed drain or automatic promotion again. It doubles with each failure, since
-/// each try may stop the replica.
+/// The delay before the leader retries a failed drain or automatic promotion. It doubles after each failure, because
+/// each attempt may stop the replica.
 #[doc(hidden)]
 pub const DATA_RETRY_AFTER: Duration = Duration::from_mins(1);
 
-/// The longest such wait, so that a drain goes on within the hour after a repair.
+/// The maximum delay before such a retry. A drain therefore resumes within an hour of a repair.
 #[doc(hidden)]
 pub const DATA_RETRY_AFTER_MAX: Duration = Duration::from_hours(1);
 
-/// The longest reason for a trouble with data. It names a path, a cause and a next step.
+/// The maximum length of the message for a problem with data. The message contains a path, a cause and a next step.
 #[doc(hidden)]
 pub const DATA_REASON_BYTES_MAX: usize = 400;
 
-/// The ages of the earlier copies that a standby keeps by default: one for a mistake that is noticed at once, and one for
-/// a mistake that is noticed the next day.
+/// The default ages of the earlier copies that a standby keeps. One covers a mistake that is noticed immediately, and
+/// the other covers a mistake that is noticed the next day.
 #[doc(hidden)]
 pub const EARLIER_SECONDS: [u32; 2] = [3_600, 86_400];
 
-/// The most such ages. Each keeps two copies, whose lists of files a standby reads at every copy.
+/// The maximum number of ages for earlier copies. Each age keeps two copies, and a standby reads their file lists
+/// during every copy.
 #[doc(hidden)]
 pub const EARLIER_AGES_MAX: usize = 4;
 
-/// The most held copies that one command releases: all that four hosts can have.
+/// The maximum number of held copies that one command releases. This is as many as four hosts can have.
 #[doc(hidden)]
 pub const RELEASED_MAX: usize = 32;
 
-/// How many links out of its data a host reports. One is enough to act on.
+/// The maximum number of symlinks that a host reports as pointing outside its data. One is enough for the operator to
+/// act on.
 #[doc(hidden)]
 pub const STRAY_LINKS_MAX: usize = 3;
 
-/// Of how many removed workloads the cluster remembers where their data has stayed.
+/// The number of removed workloads for which the cluster remembers the location of the data.
 #[doc(hidden)]
 pub const LAST_OWNERS_MAX: usize = WORKLOADS_MAX;
 
-/// The most backups that run at a time. They share the way to the storage, and each keeps a core of its host busy.
+/// The maximum number of concurrent backups. They share the bandwidth to the storage, and each uses one core of its
+/// host.
 #[doc(hidden)]
 pub const BACKUPS_AT_ONCE: usize = 4;
 
-/// The wait after a failed backup, which doubles. A try may copy all the data, so it is not repeated every minute.
+/// The delay after a failed backup, which doubles after each failure. An attempt may copy all the data, so it is not
+/// repeated every minute.
 #[doc(hidden)]
 pub const BACKUP_RETRY_AFTER: Duration = Duration::from_mins(10);
 
-/// The longest such wait, so that a mended repository gets its backup the same day.
+/// The maximum delay after a failed backup. A repaired repository therefore gets its backup on the same day.
 #[doc(hidden)]
 pub const BACKUP_RETRY_AFTER_MAX: Duration = Duration::from_hours(2);
 
@@ -398,6 +421,7 @@ pub const VERIFY_DAYS_DEFAULT: u32 = 30;
 #[doc(hidden)]
 pub const VERIFY_DAYS_MAX: u32 = 256;
 
-/// How long a backup or a restore waits for a word from its host. That is enough for a reload or a restart of the node.
+/// How long a backup or a restore waits for a report from its host. This is long enough for the node to reload or
+/// restart.
 #[doc(hidden)]
 pub const ERRAND_UNREPORTED_MAX: Duration = Duration::from_mins(1);
