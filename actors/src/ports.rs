@@ -49,6 +49,8 @@ pub mod dns;
 pub mod driver;
 pub mod engine;
 pub mod fence;
+#[doc(hidden)]
+pub mod foreign;
 pub mod handover;
 pub mod links;
 #[doc(hidden)]

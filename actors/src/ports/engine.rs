@@ -19,6 +19,7 @@ use serde::{Deserialize, Serialize};
 pub use super::original::{Definition, Obstacle};
 use super::{
     command::{CommandRequest, StartedCommand},
+    foreign::ForeignEngine,
     links::{ImagePeers, PeerStream, ReplicaLinks},
     original::{Description, OriginalQuery, StorageTask},
     output::OutputFuture,
@@ -142,6 +143,12 @@ pub trait Engine: Send + Sync + fmt::Debug + 'static {
     /// The per-service API. Without it, a project starts, fails and is replaced as a whole.
     #[doc(hidden)]
     fn projects(&self) -> Option<Arc<dyn ProjectEngine>> {
+        None
+    }
+
+    /// The API for containers that others created for a project's services. `None` if nobody else uses the engine.
+    #[doc(hidden)]
+    fn foreign(&self) -> Option<Arc<dyn ForeignEngine>> {
         None
     }
 }

@@ -356,6 +356,8 @@ pub struct Timing {
     /// Whether the main service waits for the command before the rollout.
     pub awaits_command: bool,
     pub has_lease: bool,
+    /// Whether the replica's revision is being deployed. A rollback is not a deploy, because its revision is proven.
+    pub is_deploying: bool,
 }
 
 /// The progress of a replica's services. The *main* service has the workload's port and health check.

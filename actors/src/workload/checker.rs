@@ -25,7 +25,11 @@ use super::{
 use crate::{
     addresses,
     context::NodeContext,
-    ports::{driver::ContainerHandle, services::Holdup, sleep},
+    ports::{
+        driver::ContainerHandle,
+        services::{Holdup, ProjectHandle},
+        sleep,
+    },
 };
 
 type Me = Handle<Checker>;
@@ -47,9 +51,13 @@ fn ended(replica: &RunningReplica, result: Result<(), Miss>) -> Event {
     let is_starting = || replica.project().is_some_and(|project| project.standing().is_main_starting);
     // While a service is manually stopped, the replica is neither restarted nor moved.
     if result.is_err()
-        && let Some(service) = replica.project().and_then(|project| project.standing().stopped_by_hand)
+        && let Some(standing) = replica.project().map(ProjectHandle::standing)
+        && let Some(service) = &standing.stopped_by_hand
     {
-        return unanswered(format!("its service {service} {}", ServiceReport::WAS_STOPPED), true);
+        // The service's report also says how to start it.
+        let report = standing.services.iter().find(|report| report.name == *service);
+        let state = report.map_or(ServiceReport::WAS_STOPPED, |report| &report.state);
+        return unanswered(format!("its service {service} {state}"), true);
     }
     match (result, delay) {
         (Ok(()), _) => Event::Checked { epoch, failure: None },

@@ -80,6 +80,7 @@ pub(super) fn timing(wanted: &ReplicaView, has_lease: bool) -> Timing {
         patience: check.map(|check| check.interval * check.threshold).unwrap_or_default(),
         awaits_command: wanted.awaits_command,
         has_lease,
+        is_deploying: wanted.prove_after_seconds.is_some(),
     }
 }
 

@@ -135,6 +135,8 @@ pub(super) struct ServiceRecord {
     pub(super) not_before: MonotonicTime,
     /// The current fault. It is cleared when the service is healthy again.
     pub(super) fault: Option<String>,
+    /// What its report says about a container that someone else created for it. This is not a fault.
+    pub(super) foreign_warning: Option<String>,
     /// Whether its new containers have passed the workload's health check during the overlap.
     pub(super) has_passed: bool,
     /// When the start period of its new containers began during the overlap.

@@ -226,7 +226,7 @@ impl Services {
         let name = &service.name;
         let record = self.service_records.get(name)?;
         let trouble = self.trouble(service);
-        let has_trouble = trouble.is_some();
+        let has_trouble = trouble.is_some() || record.foreign_warning.is_some();
         let running = self.wanted(name).find(|container| container.pid().is_some());
         let mut state = if let Some(why) = trouble {
             why
@@ -242,6 +242,9 @@ impl Services {
         // The report has a separate field for the name.
         let subjects = [format!("its service {name} "), format!("the service {name} ")];
         let state = subjects.iter().find_map(|subject| state.strip_prefix(subject)).unwrap_or(&state);
+        // The warning ends with a command, which must not be truncated.
+        let warned = record.foreign_warning.as_ref().map(|warning| format!("{state}; {warning}"));
+        let state = warned.as_deref().filter(|warned| warned.len() <= SERVICE_STATE_BYTES_MAX).unwrap_or(state);
         Some(ServiceReport {
             name: name.clone(),
             state: shortened(state, SERVICE_STATE_BYTES_MAX),
