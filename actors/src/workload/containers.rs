@@ -12,15 +12,15 @@
 //! - `project_state`: the state shared by the node and the loop
 //! - `project_notes`: the loop's persistent state
 //! - `project_overlaps`: the loop's network handling for services with containers of two versions
-//! - `newcomers`: containers that someone started in place of ours
+//! - `foreign`: stops and blocks containers that someone else created for a workload
 //! - `one_off`: a container that runs a single command
 //! - `original`: manages an adopted container or project outside of its time as a replica
 
 mod ending;
+mod foreign;
 mod host;
 mod launch;
 mod life;
-mod newcomers;
 mod observer;
 mod one_off;
 mod original;

@@ -86,8 +86,14 @@ impl PreparerHandler {
                 let placed = view.placements.iter().filter(|(_, placement)| placement.spare.is_none());
                 let removing = self.driver.remove_lasting(placed.map(|(name, _)| name.clone()).collect_set());
                 let cleaning = self.driver.clean_up(images, originals);
+                let hosted = view.preparations.keys().cloned().chain(self.workloads.replicas.running()).collect_set();
+                let unblocking = self.driver.engine().foreign().map(|engine| engine.release_others(hosted));
                 // Containers are removed before the images that they use.
-                let cleaning = async move { removing.await.and(cleaning.await) };
+                let cleaning = async move {
+                    let cleaned = removing.await.and(cleaning.await);
+                    let Some(unblocking) = unblocking else { return cleaned };
+                    cleaned.and(unblocking.await)
+                };
                 let claims = VolumeClaims::from_view(view);
                 if claims.is_empty() {
                     let releasing = self.driver.engine().keep_volumes(claims);

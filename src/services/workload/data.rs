@@ -322,6 +322,9 @@ impl SystemData {
         let user = if all.is_empty() { None } else { self.user_for(&program).await? };
         if purpose != DataPurpose::Look && !all.is_empty() {
             let needs_engine = program.workload_kind().needs_engine();
+            if purpose != DataPurpose::Send && program.workload_kind().has_services() {
+                self.engine()?.disarm_leftovers(&program).await.map_err(engine_failed)?;
+            }
             // Backup containers often run permanently, so a reader must not block a copy, move or promotion. It does
             // block a discard, because the reader may be rescuing the files that would be deleted.
             let refused = if purpose == DataPurpose::Discard { Access::Reads } else { Access::Writes };

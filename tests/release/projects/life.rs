@@ -252,3 +252,55 @@ fn the_log_of_the_engine_is_bounded_unless_the_project_has_its_own_settings() {
     assert_eq!(settings("blog-web-1"), json!({ "max-size": "10m", "max-file": "3" }));
     assert_eq!(settings("blog-db-1"), json!({ "max-size": "1g" }));
 }
+
+#[test]
+fn a_one_off_runs_once_in_each_deploy_that_changes_it_and_never_in_a_rollback() {
+    let Some(bed) = bed(1) else { return };
+    let version = |script: &str| {
+        format!(
+            "services:
+  copy: {{ image: 'web:1', command: [sh, -c, '{script}'], volumes: ['site:/site'] }}
+  web: {{ image: 'web:1', volumes: ['site:/site'], depends_on: {{ copy: {{ condition: service_completed_successfully }} }} }}
+volumes: {{ site: {{}} }}"
+        )
+    };
+    let [first, second, broken] = ["echo 1 >>/site/runs", "echo 2 >>/site/runs", "echo x >>/site/runs; exit 1"].map(version);
+    let runs = || bed.engine(0).run("xargs <$(docker volume inspect -f '{{.Mountpoint}}' blog_site)/runs");
+    let set = |text: &str| format!("set blog --compose {}", write(&bed, text));
+
+    // There is no revision to roll back to yet.
+    let added = bed.hosts.say(0, &format!("workload add blog --compose {} --on ams-1 {SERVED}", write(&bed, &broken)));
+    assert!(added.exit != 0 && added.text.contains("exit status 1"), "{}", added.text);
+    assert_eq!(runs(), "x");
+    for text in [&first, &second, &first] {
+        workload(&bed, &set(text));
+    }
+    assert_eq!(runs(), "x 1 2 1");
+    for revision in [3, 2, 3] {
+        workload(&bed, &format!("rollback blog {revision}"));
+    }
+    assert_ne!(bed.hosts.say(0, &format!("workload {}", set(&broken))).exit, 0);
+    workload(&bed, "restart blog");
+    assert_eq!(runs(), "x 1 2 1 x");
+}
+
+#[test]
+fn the_config_files_of_earlier_revisions_are_removed() {
+    let Some(bed) = bed(1) else { return };
+    let text = "services:
+  db: { image: 'web:1', volumes: ['./db.conf:/db.conf:ro'] }
+  web: { image: 'web:1', volumes: ['./web.conf:/web.conf:ro'] }";
+    let file = write(&bed, text);
+    let configure = |name: &str, content: &str| fs::write(bed.hosts.path("blog").join(name), content).unwrap();
+    configure("db.conf", "db");
+    configure("web.conf", "0");
+    add(&bed, text);
+    for content in ["1", "2", "3"] {
+        configure("web.conf", content);
+        workload(&bed, &format!("set blog --compose {file}"));
+    }
+    let engine = bed.engine(0);
+    assert_eq!(engine.run("ls -d /run/postroad-gates/*/open/config/* | wc -l"), "2");
+    workload(&bed, "rollback blog");
+    assert_eq!(engine.run("docker exec blog-web-1 cat /web.conf; docker exec blog-db-1 cat /db.conf"), "2db");
+}

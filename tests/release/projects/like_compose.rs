@@ -1,8 +1,10 @@
 //! Runs the same scenario under plain Compose and under Postroad. Each service records in a journal when it starts,
 //! what configuration it received, and which signal stops it. `days` does the same with random sequences of operator
-//! actions.
+//! actions. `manual_commands` runs Compose's commands on a workload, and `races` runs them at random times.
 
 mod days;
+mod manual_commands;
+mod races;
 
 use std::{fs, path::PathBuf, thread::sleep, time::Duration};
 

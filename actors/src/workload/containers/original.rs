@@ -11,8 +11,8 @@ use postroad_core::collect::Collect;
 use postroad_runtime::locks::lock;
 
 use super::{
+    foreign,
     host::{Host, KnownOriginal},
-    newcomers,
     replica::Replica,
     services::may_run,
 };
@@ -188,7 +188,11 @@ async fn stop_newcomers(host: &Host, workload: &Name, original: &Original) -> Re
     };
     for container in running.iter().filter(is_newcomer) {
         host.known(workload, |known| known.newcomers.insert(container.id.clone()));
-        newcomers::stop(host, workload, container).await?;
+        foreign::stop(host, workload, &container.id, &container.name).await?;
+        // Compose stopped the workload's container in order to replace it, so that container is started again.
+        for replica in host.replicas_of(workload) {
+            replica.lift_stop(&container.service);
+        }
     }
     let known = host.known(workload, |known| known.newcomers.iter().cloned().collect());
     let left = host.engine.inspect(Selection::Ids(known)).await?;
@@ -247,6 +251,11 @@ async fn give_back(
         host.known(workload, |known| known.is_winding_down = false);
     }
     host.fence.unseal(workload).await.map_err(EngineError::unavailable)?;
+    if let Some(engine) = host.engine.foreign() {
+        for container in &containers {
+            engine.unblock(workload.clone(), container.id.clone()).await?;
+        }
+    }
     restore_policies(host, &view.original).await?;
     if starts {
         if containers.iter().any(may_run) && !containers.iter().all(may_run) {

@@ -1,7 +1,7 @@
 //! The loop that keeps the services of a Compose project running, from its keeper's start to the replica's end.
 //!
-//! Each *turn* inspects the containers, tells the keeper to hold the running ones, persists any changes, and executes
-//! the single step that `services` chooses. A turn ends in one of three ways:
+//! Each *turn* inspects the containers, tells the keeper to hold the running ones, blocks foreign containers, persists
+//! any changes, and executes the single step that `services` chooses. A turn ends in one of three ways:
 //!
 //! | outcome | when | what follows |
 //! |---|---|---|
@@ -19,9 +19,9 @@ use postroad_core::time::MonotonicTime;
 use tokio::task::JoinSet;
 
 use super::{
+    foreign::Guard,
     host::Host,
     launch::{Refusal, UNHELD_MAX, first_process, is_worth_retrying},
-    newcomers,
     observer::Observer,
     original::SEAL_WITHIN,
     project_notes::Stored,
@@ -127,7 +127,17 @@ impl<'a, 'b> ProjectLoop<'a, 'b> {
     }
 
     /// Runs turns until the replica cannot continue, and returns the reason.
-    pub(super) async fn run(mut self) -> Refusal {
+    pub(super) async fn run(self) -> Refusal {
+        self.replica.with_project(|project| project.services.workload = self.replica.id.workload.to_string());
+        let guard = Guard::new(self.host, self.replica, self.keeper.project().unwrap_or_default().originals);
+        tokio::select! {
+            biased;
+            refusal = self.run_turns(&guard) => refusal,
+            never = guard.watch() => match never {},
+        }
+    }
+
+    async fn run_turns(mut self, guard: &Guard<'_>) -> Refusal {
         let host = self.host;
         let replica = self.replica;
         let mut pauses = host.pauses();
@@ -138,7 +148,7 @@ impl<'a, 'b> ProjectLoop<'a, 'b> {
             let requests = replica.with_project(|project| project.requests);
 
             let is_main_running = self.check_main_service();
-            let rest = match self.take_turn().await {
+            let rest = match self.take_turn(guard).await {
                 Ok(Turn::GiveUp(refusal)) => return refusal,
                 Ok(Turn::RestUntil(until)) => {
                     pauses = host.pauses();
@@ -194,7 +204,7 @@ impl<'a, 'b> ProjectLoop<'a, 'b> {
         is_running
     }
 
-    async fn take_turn(&mut self) -> Result<Turn, EngineError> {
+    async fn take_turn(&mut self, guard: &Guard<'_>) -> Result<Turn, EngineError> {
         let host = self.host;
         self.replica.with_project(|project| project.is_launching = false);
         self.stored.read_overlaps(self.replica).await?;
@@ -220,6 +230,8 @@ impl<'a, 'b> ProjectLoop<'a, 'b> {
 
         self.stored.read(self.replica, &containers).await?;
         let causes = self.ask_exit_causes(&containers).await?;
+        // This follows the inspection, so it finds any container that Compose created before it stopped one of ours.
+        let checked = guard.check().await?;
         look_at_ports(self.replica, &containers);
         let Some((step, plan)) = self.choose_step(containers.clone(), &causes) else {
             return Ok(Turn::RestUntil(MonotonicTime::NEVER));
@@ -240,13 +252,9 @@ impl<'a, 'b> ProjectLoop<'a, 'b> {
         self.last_step = Some(step.clone());
         let mut errors = Vec::new();
         match step {
-            Step::Rest(until) => {
-                // On the original's host, the preparer does this, even while no replica is running.
-                if plan.original.is_none() {
-                    newcomers::stop_in_project(host, self.replica).await?;
-                }
-                return Ok(Turn::RestUntil(until));
-            }
+            Step::Rest(until) => return Ok(Turn::RestUntil(until)),
+            // The plan arrived during this turn, so the check did not cover its services.
+            Step::Start(_) if !checked.is_some_and(|checked| Arc::ptr_eq(&checked, &plan)) => {}
             Step::Announce(announcement) => announce(host, self.replica, announcement).await,
             Step::Stop(stops) => self.stop(stops).await?,
             Step::Seal(id) => self.seal(&id).await?,

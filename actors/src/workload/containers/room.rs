@@ -68,6 +68,10 @@ async fn try_to_make_room(host: &Host, replica: &Replica, replaced: Option<&Orig
     if original::inspect(host, replaced).await?.iter().any(may_run) {
         return Err(EngineError::unavailable("the original has not stopped yet"));
     }
+    if has_services {
+        // Until then, `docker compose restart` would start the original along with its clone.
+        host.fence.seal(&replica.id.workload).await.map_err(EngineError::unavailable)?;
+    }
     Ok(())
 }
 

@@ -17,6 +17,8 @@
 //! - `observe`: processes the engine's list of containers, and finds those that must be removed
 //! - `exits`: handles exits, engine errors and health check results
 //! - `stops`: interrupted runs, and services that stay stopped
+//! - `finished`: services that run to completion
+//! - `foreign`: containers that someone else created for a service
 //! - `overlap`: services that start alongside their old containers. `switch` decides which containers get the
 //!   connections, and `announcing` updates the other services.
 //! - `notes`: the state that outlasts the worker and the replica
@@ -25,6 +27,8 @@
 
 mod announcing;
 mod exits;
+mod finished;
+mod foreign;
 mod notes;
 mod observe;
 mod overlap;
@@ -43,7 +47,7 @@ use std::{
 
 use postroad_core::{collect::Collect, time::MonotonicTime};
 
-use self::records::{ContainerRecord, Fate, Life, Progress, ServiceRecord};
+use self::records::{ContainerRecord, Fate, Life, ServiceRecord};
 pub(super) use self::{notes::data_directories, overlap::Choice};
 use crate::ports::{
     engine::{Container, ContainerState},
@@ -58,6 +62,8 @@ const GRACE_DEFAULT: Duration = Duration::from_secs(10);
 #[derive(Debug, Default)]
 pub(super) struct Services {
     phase: Phase,
+    /// The workload's name, for the commands in reports.
+    pub(super) workload: String,
     /// The services of the plan. A rediscovered replica has none until it gets its plan.
     all: Vec<Service>,
     /// The service that has the workload's port and health check.
@@ -82,6 +88,9 @@ pub(super) struct Services {
     /// The runs that did not exit on their own, by container ID.
     interrupted: BTreeMap<String, String>,
     stopped: BTreeMap<String, Stopped>,
+    /// When someone last removed a container of a stopped service.
+    removed_at: Option<MonotonicTime>,
+    foreign: foreign::Foreign,
     finished: Finished,
     recall: notes::Recall,
     /// The overlap rules of the plan.
@@ -223,6 +232,7 @@ impl Services {
                 record.is_on_trial = false;
             }
         }
+        self.retry_failed_one_offs();
         self.news.failure = None;
         let Some(main) = &self.main else { return false };
         self.service_records.get(main).is_none_or(|record| record.is_on_trial)
@@ -240,34 +250,6 @@ impl Services {
         self.all = all;
         self.began = now;
         self.skip_finished();
-    }
-
-    /// Creates a record for each service, and prevents services that already finished from starting.
-    fn skip_finished(&mut self) {
-        for service in self.all.clone() {
-            let has_finished = self.rewind_finished(&service);
-            let record = self.service_records.entry(service.name).or_default();
-            if has_finished && record.progress == Progress::Unstarted {
-                record.progress = Progress::DoneEarlier;
-            }
-        }
-    }
-
-    /// Returns whether a service has already finished this work, and if so discards its later runs from the history.
-    ///
-    /// A rollback must not rerun an earlier migration, because it may not understand what a later migration created.
-    fn rewind_finished(&mut self, service: &Service) -> bool {
-        // A service that was one-off at the adoption had finished by then.
-        if service.is_one_off && self.adopted.get(&service.name) == Some(&service.settings) {
-            self.finished.entry(service.name.clone()).or_insert_with(|| vec![service.work.clone()]);
-        }
-        if !self.may_finish(service) {
-            return false;
-        }
-        let Some(history) = self.finished.get_mut(&service.name) else { return false };
-        let Some(place) = history.iter().position(|work| *work == service.work) else { return false };
-        history.truncate(place + 1);
-        true
     }
 
     pub(super) fn has_clones(&self) -> bool {
@@ -293,14 +275,6 @@ impl Services {
             }
         }
         idle
-    }
-
-    pub(super) fn project_name(&self) -> Option<String> {
-        self.project_name.clone()
-    }
-
-    pub(super) fn has_service(&self, name: &str) -> bool {
-        self.service(name).is_some()
     }
 
     /// The containers that make up the replica: those that are to stay, and those that have not stopped yet.

@@ -20,6 +20,7 @@ use postroad_actors::ports::{
         CgroupDriver, Container, ContainerPlan, ContainerState, Engine, EngineError, EngineErrorKind, EngineFuture,
         EngineInfo, ExecOutput, Gate, OneOffContainer, ReplicaId, ReplicaNetwork, Selection, WakeFuture,
     },
+    foreign::ForeignEngine,
     links::{ImagePeers, PeerStream},
     original::{Description, OriginalQuery, StorageTask},
     replica::OutputFuture,
@@ -46,7 +47,7 @@ use super::{
     },
     early_checks::EarlyChecks,
     events::Events,
-    exec, foreign,
+    exec,
     images::{Credentials, Images},
     inspect::{self, CONTAINERS, NETWORKS},
     mounts::{
@@ -62,6 +63,7 @@ use super::{
 use crate::workload::output_log;
 
 mod data;
+mod foreign;
 mod services;
 mod volumes;
 
@@ -329,7 +331,7 @@ impl Engine for SystemEngine {
     }
 
     fn list_running(&self) -> EngineFuture<Vec<RunningContainer>> {
-        self.with(|shared| async move { foreign::list(&shared.client).await })
+        self.with(|shared| async move { super::foreign::list(&shared.client).await })
     }
 
     fn find_image(&self, reference: String) -> EngineFuture<Option<String>> {
@@ -482,6 +484,10 @@ impl Engine for SystemEngine {
     }
 
     fn projects(&self) -> Option<Arc<dyn ProjectEngine>> {
+        Some(Arc::new(self.clone()))
+    }
+
+    fn foreign(&self) -> Option<Arc<dyn ForeignEngine>> {
         Some(Arc::new(self.clone()))
     }
 }

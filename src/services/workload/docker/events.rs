@@ -62,6 +62,7 @@ async fn listen(client: &Client, wake: &watch::Sender<()>) -> Result<Infallible,
     // Without the filter, every health check of any container would produce three events.
     let wanted = filters(&[
         ("type", "container"),
+        ("event", "create"),
         ("event", "start"),
         ("event", "die"),
         ("event", "destroy"),

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use postroad_actors::ports::engine::{Gate, ReplicaId};
-use postroad_cluster::workload::lease::Epoch;
+use postroad_cluster::{id::Name, workload::lease::Epoch};
 use postroad_core::collect::Collect;
 use serde_json::Value;
 
@@ -38,6 +38,9 @@ pub(super) const LASTING: &str = "postroad.lasting";
 
 /// The suffix after the replica's name in the names of containers that are still being set up.
 pub(super) const DRAFT: &str = "_draft";
+
+/// The prefix of the nonexistent network that keeps a foreign container from starting. Users see it in the error.
+pub(super) const BLOCK: &str = "blocked-by-postroad-workload.";
 
 pub const COMPOSE_PROJECT: &str = "com.docker.compose.project";
 pub const COMPOSE_SERVICE: &str = "com.docker.compose.service";
@@ -81,8 +84,22 @@ impl Names {
     /// Returns the name of a replica's container or Compose project. It includes the owner mark, so that it cannot
     /// collide with a name that a user chose or that an earlier cluster left behind.
     pub fn replica(&self, replica: &ReplicaId) -> String {
-        let owner: String = self.owner.chars().take(OWNER_CHARS).collect();
-        format!("{}-{}-{owner}", replica.workload, replica.epoch.0)
+        format!("{}-{}-{}", replica.workload, replica.epoch.0, self.short_owner())
+    }
+
+    fn short_owner(&self) -> String {
+        self.owner.chars().take(OWNER_CHARS).collect()
+    }
+
+    /// Returns the name of the network with which this node blocks a workload's foreign containers.
+    pub(super) fn block(&self, workload: &Name) -> String {
+        format!("{BLOCK}{workload}.{}", self.short_owner())
+    }
+
+    /// Returns the workload for which this node blocks containers with this network.
+    pub(super) fn blocked_for(&self, network: &str) -> Option<Name> {
+        let (workload, owner) = network.strip_prefix(BLOCK)?.rsplit_once('.')?;
+        if owner == self.short_owner() { workload.parse().ok() } else { None }
     }
 
     pub fn labels(&self, replica: &ReplicaId) -> BTreeMap<String, String> {
@@ -113,6 +130,12 @@ impl Names {
         let Some(creator) = self.creator(labels) else { return false };
         name.trim_start_matches('/').starts_with(&format!("{}{DRAFT}", self.replica(&creator)))
     }
+}
+
+/// Returns whether a listed or inspected container is blocked for any workload.
+pub(super) fn is_blocked(container: &Value) -> bool {
+    let networks = container["NetworkSettings"]["Networks"].as_object();
+    networks.is_some_and(|networks| networks.keys().any(|name| name.starts_with(BLOCK)))
 }
 
 /// Returns the label for a persistent object that a replica with this epoch creates.

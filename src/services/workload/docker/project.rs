@@ -3,6 +3,7 @@
 //! - `creation`: creates the containers with Compose's labels
 //! - `naming`: chooses the names of the project and its containers
 //! - `networks`: manages the project's own networks
+//! - `foreign`: finds and blocks the containers that someone else created
 //! - `exits`: determines why a container exited
 //! - `notes`: stores project state on the host and with the project's data
 //! - `export`: writes a Compose file that runs the project without Postroad
@@ -10,6 +11,7 @@
 pub(super) mod creation;
 pub(super) mod exits;
 pub(super) mod export;
+pub(super) mod foreign;
 pub(super) mod naming;
 mod networks;
 pub(super) mod notes;

@@ -23,9 +23,6 @@ const SETTLES_WITHIN: Duration = Duration::from_secs(30);
 /// The minimum delay after the engine rejects a call. A rejected call costs the engine more than an exit.
 const REFUSED_PAUSE_MIN: Duration = Duration::from_secs(1);
 
-/// How many versions of a finished service are remembered. This matches the number of revisions that a workload keeps.
-const FINISHED_MAX: usize = 10;
-
 impl Services {
     /// Moves a container to the [`Life`] that its state on the engine implies.
     pub(super) fn note_state(&mut self, now: MonotonicTime, container: &Container) {
@@ -76,10 +73,7 @@ impl Services {
     fn note_running(&mut self, now: MonotonicTime, service: &Service, container: &Container, uptime: Uptime) -> Life {
         let is_healthy = container.health.as_ref().and_then(|health| health.is_healthy);
         self.has_run = true;
-        // Someone may have started it again. Its work is then unfinished until it exits.
-        if let Some(history) = self.finished.get_mut(&service.name) {
-            history.retain(|work| *work != service.work);
-        }
+        self.note_unfinished(service);
         let record = self.service_record(&service.name);
         record.progress = Progress::Started;
         match is_healthy {
@@ -129,15 +123,13 @@ impl Services {
         self.has_run = true;
         let has_finished = status == 0 && self.may_finish(service);
         if has_finished && was_last {
-            let history = self.finished.entry(service.name.clone()).or_default();
-            history.retain(|work| *work != service.work);
-            history.drain(..history.len().saturating_sub(FINISHED_MAX - 1));
-            history.push(service.work.clone());
+            self.note_finished(service);
         }
 
         let backoff = self.timing.backoff;
+        let is_final = has_finished || self.runs_once(service);
         let record = self.service_record(&service.name);
-        let restarts = !has_finished && policy_restarts(service.restart, status, record.restarts);
+        let restarts = !is_final && policy_restarts(service.restart, status, record.restarts);
         if restarts {
             record.progress = Progress::Started;
             record.restarts = record.restarts.saturating_add(1);

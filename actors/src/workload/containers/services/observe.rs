@@ -25,6 +25,7 @@ impl Services {
         containers: Vec<Container>,
         causes: &BTreeMap<String, ExitCause>,
     ) {
+        let removed = self.removed_from(&containers);
         self.containers = containers;
         self.hide_interrupted_runs();
         self.update_container_records();
@@ -37,7 +38,9 @@ impl Services {
         self.set_outdated_aside(now);
         // This comes first, so that the exit of an outdated container is not a failure.
         self.mark_unwanted();
-        self.note_exit_causes(causes);
+        self.note_exit_causes(now, causes);
+        self.note_removals(now, &removed, causes);
+        self.resume_replaced(now);
         self.drop_ended_from_overlaps();
         self.lift_ended_stops();
         for container in self.containers.clone() {
@@ -50,6 +53,8 @@ impl Services {
         }
         self.advance_overlaps(now);
         self.note_failed_waits(now);
+        self.repeat_failures(now);
+        self.warn_of_foreign(now);
         if self.phase == Phase::Settling {
             self.finish_settling(now);
         }

@@ -5,7 +5,7 @@
 //! 3. Remove the unwanted clones, and then seal each unwanted original.
 //! 4. Create the missing containers.
 //! 5. Give the clones their names.
-//! 6. Start the containers whose dependencies are met.
+//! 6. Start the containers whose dependencies are met, and whose services have no foreign container that may run.
 //! 7. Sleep until a backoff or timeout expires.
 
 use std::{collections::BTreeSet, time::Duration};
@@ -18,8 +18,8 @@ use crate::ports::{
     services::Part,
 };
 
-/// How often an overlap is polled. No event signals that a container has started listening.
-const OVERLAP_INTERVAL: Duration = Duration::from_secs(1);
+/// How often the new containers of an update are polled. No event signals that a container has started listening.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 impl Services {
     pub(in super::super) fn next_step(&self, now: MonotonicTime) -> Step {
@@ -101,7 +101,7 @@ impl Services {
             });
             let lacking = service.scale.saturating_sub(self.wanted(name).count());
             // A service never has containers of three versions.
-            if is_due && lacking > 0 && !self.is_outgoing(name) {
+            if is_due && lacking > 0 && !self.is_outgoing(name) && !self.stays_removed(now, name) {
                 let originals = self.wanted(name).filter(|container| self.is_original(container)).count();
                 part.counts.insert(name.clone(), service.scale - originals);
                 let is_free = |number: &u32| self.wanted(name).all(|container| container.number != *number);
@@ -141,7 +141,7 @@ impl Services {
     fn may_start(&self, now: MonotonicTime, container: &Container) -> bool {
         let Some(service) = self.service(&container.service) else { return false };
         let Some(record) = self.service_records.get(&container.service) else { return false };
-        if !self.is_wanted(container) || now < record.not_before {
+        if !self.is_wanted(container) || now < record.not_before || self.foreign.may_run(&service.name) {
             return false;
         }
         match container.state {
@@ -155,10 +155,12 @@ impl Services {
     /// The next time at which a step becomes due without any event.
     pub(super) fn wake_at(&self, now: MonotonicTime) -> MonotonicTime {
         let limits = self.containers.iter().filter_map(|container| self.time_limit(container));
+        let limits = limits.chain(self.foreign_deadlines(now)).chain(self.recreate_at());
         let pauses = self.service_records.values().map(|record| record.not_before);
         let renames = self.containers.iter().filter_map(|container| self.rename_at(container));
         let earliest = limits.chain(pauses).chain(renames).filter(|at| *at > now).min().unwrap_or(MonotonicTime::NEVER);
-        if self.overlaps.is_empty() { earliest } else { earliest.min(now.saturating_add(OVERLAP_INTERVAL)) }
+        let is_polling = self.has_overlaps() || self.phase == Phase::Settling;
+        if is_polling { earliest.min(now.saturating_add(POLL_INTERVAL)) } else { earliest }
     }
 
     /// When a container's current state times out.

@@ -8,24 +8,32 @@
 //! | `docker stop` or `docker kill` | it is started or changed; with the policy `always`, also until a shutdown |
 //! | a shutdown, with the policy `no` | it is started or changed |
 //!
+//! `docker compose down` stops each container before it removes it, and so counts as a stop. `docker rm --force` does
+//! not. A stop that Compose makes to replace a container does not last (`foreign`).
+//!
 //! During an overlap, the old containers have the service's names. Stopping them therefore also stops their successors,
 //! until one of them is started again.
 //!
 //! Both kinds of stop are also cleared when a replica ends, if the node told it to stop or its containers do not
 //! outlast it (`notes`).
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, time::Duration};
 
 use postroad_cluster::workload::report::ServiceReport;
+use postroad_core::time::MonotonicTime;
 
 use super::{
-    Services, Step,
+    Services, Step, may_run,
     records::{Fate, Life},
 };
 use crate::ports::{
     engine::{Container, ContainerState},
     services::{ExitCause, RestartPolicy, Stopped},
 };
+
+/// How long after a removal a stopped service gets a new container. `docker compose down` removes the next service
+/// within this time, even if that service takes the default stop timeout.
+const RECREATE_DELAY: Duration = Duration::from_secs(15);
 
 pub(super) const fn has_exited(container: &Container) -> bool {
     matches!(container.state, ContainerState::Exited { .. })
@@ -46,7 +54,52 @@ impl Services {
                 && !is_known
                 && !self.is_interrupted(container)
         };
-        containers.iter().filter(is_new).cloned().collect()
+        let mut exits: Vec<Container> = containers.iter().filter(is_new).cloned().collect();
+        let was_running = |container: &Container| {
+            matches!(self.life(container), Life::Running(_)) && !self.is_interrupted(container)
+        };
+        exits.extend(self.removed_from(containers).into_iter().filter(was_running));
+        exits
+    }
+
+    /// The containers that were to stay, and are missing from a fresh list.
+    pub(super) fn removed_from(&self, containers: &[Container]) -> Vec<Container> {
+        let is_removed = |known: &&Container| {
+            self.fate(known) == Fate::Wanted && containers.iter().all(|container| container.id != known.id)
+        };
+        self.containers.iter().filter(is_removed).cloned().collect()
+    }
+
+    /// Processes the containers that someone removed. Their exits may not have been seen.
+    pub(super) fn note_removals(
+        &mut self,
+        now: MonotonicTime,
+        removed: &[Container],
+        causes: &BTreeMap<String, ExitCause>,
+    ) {
+        for Container { id, service, .. } in removed {
+            if causes.get(id) == Some(&ExitCause::Hand) {
+                self.news.has_main_ended |= self.is_main(service) && !self.wanted(service).any(may_run);
+                self.keep_stopped(service, true);
+                self.note_manual_stop(now, service);
+            }
+            if self.stopped.contains_key(service) {
+                self.removed_at = Some(now);
+                self.note_manual_removal(now, service);
+            }
+        }
+    }
+
+    /// Whether a stopped service gets no new container for now. It needs one for `docker start` after a prune, but a
+    /// project that was taken down stays without containers, because creating one may write to an empty volume.
+    pub(super) fn stays_removed(&self, now: MonotonicTime, service: &str) -> bool {
+        let is_removed = self.stopped.get(service).is_some_and(|stopped| stopped.is_by_hand)
+            && self.wanted(service).chain(self.formers(service)).next().is_none();
+        is_removed && (self.recreate_at().is_some_and(|at| now < at) || !self.containers.iter().any(may_run))
+    }
+
+    pub(super) fn recreate_at(&self) -> Option<MonotonicTime> {
+        self.removed_at.map(|at| at.saturating_add(RECREATE_DELAY))
     }
 
     /// Records what a step is about to do, because the engine cannot distinguish our stop of a container from a manual
@@ -83,11 +136,12 @@ impl Services {
         }
     }
 
-    pub(super) fn note_exit_causes(&mut self, causes: &BTreeMap<String, ExitCause>) {
+    pub(super) fn note_exit_causes(&mut self, now: MonotonicTime, causes: &BTreeMap<String, ExitCause>) {
         for container in self.containers.clone() {
             let cause = causes.get(&container.id).copied().unwrap_or_default();
             if cause == ExitCause::Hand && self.is_former(&container) {
                 self.keep_former_stopped(&container);
+                self.note_manual_stop(now, &container.service);
             }
             if cause == ExitCause::Own || !self.is_wanted(&container) {
                 continue;
@@ -98,6 +152,7 @@ impl Services {
             }
             if cause == ExitCause::Hand {
                 self.keep_stopped(&container.service, true);
+                self.note_manual_stop(now, &container.service);
             } else {
                 self.note_shutdown();
                 self.keep_stopped_by_policy(&container.service);
@@ -167,7 +222,7 @@ impl Services {
         };
         Some(match self.formers(name).chain(self.wanted(name)).find(|container| container.pid().is_none()) {
             Some(container) => format!("the service {name} {why}; to start it: docker start {}", container.name),
-            None => format!("the service {name} {why}"),
+            None => format!("the service {name} {why}; to start it: postroad workload restart {}", self.workload),
         })
     }
 }

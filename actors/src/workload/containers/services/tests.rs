@@ -1,5 +1,7 @@
 //! Tests of the service decision logic, against a fake engine that executes each step immediately.
 
+mod finished;
+mod foreign;
 mod life;
 mod overlap;
 
@@ -320,18 +322,6 @@ fn a_service_takes_requests_by_its_own_state() {
         change(&mut bench);
         let worker = bench.newest("worker").clone();
         assert_eq!(bench.services.takes_requests(&worker), expected, "{case}");
-    }
-}
-
-#[test]
-fn a_rollback_runs_no_migration_again_and_waits_for_no_service_that_it_has_not_changed() {
-    let (mut bench, next) = (Bench::running(), changed(shop(), &["migrate", "web"]));
-    for removed in ["migrate+web", "web"] {
-        bench.check("db", false).renew(next.clone());
-        assert_eq!(bench.steps(), format!("stop web, remove {removed}, create migrate+web, start migrate"));
-        assert_eq!(bench.exit("migrate", 0).steps(), "start web");
-        bench.renew(shop());
-        assert_eq!(bench.steps(), "stop web, remove migrate+web, create web, start web");
     }
 }
 

@@ -252,6 +252,19 @@ pub(super) fn fill(gate: &Gate, digest: &str, packed: &str) -> io::Result<()> {
     fs::rename(draft, done)
 }
 
+/// Removes the `config` files of earlier revisions from a project's gate, which is in memory. Files that a `listed`
+/// container mounts are kept, because a stopped container may have to start again.
+pub(crate) fn clear_config(mounts: &[Mount], gate: &Gate, listed: &[Value]) {
+    let used = || listed.iter().flat_map(|container| items(&container["Mounts"]));
+    for entry in fs::read_dir(Path::new(&gate.directory).join(CONFIG)).into_iter().flatten().flatten() {
+        let is_planned = mounts.iter().any(|mount| entry.file_name() == *mount.source);
+        if !is_planned && !used().any(|mount| Path::new(text(&mount["Source"])).starts_with(entry.path())) {
+            // If this fails, the files are removed along with the gate.
+            let _ = fs::remove_dir_all(entry.path());
+        }
+    }
+}
+
 fn undeclared(service: &str, path: &str) -> EngineError {
     let of = if service.is_empty() { "" } else { " of the service " };
     EngineError::refused(format!(

@@ -33,7 +33,7 @@ pub(crate) enum Access {
 }
 
 /// Returns whether a listed container is running, or will be started automatically by the engine.
-pub(super) async fn is_live(client: &Client, listed: &Value) -> bool {
+pub(crate) async fn is_live(client: &Client, listed: &Value) -> bool {
     let path = format!("/containers/{}/json", escaped(text(&listed["Id"])));
     !["created", "dead", "exited"].contains(&text(&listed["State"]))
         || client.get(&path).await.is_ok_and(|inspected| restart_policy(&inspected) == "always")

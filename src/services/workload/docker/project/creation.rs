@@ -77,6 +77,9 @@ impl Creation<'_> {
         create::reserve_subnets(client, setup).await?;
         networks::create(client, &mut project, &naming.project, setup, site).await?;
         replica::clear_gate(&replica::files(&project, setup), &site.gate, items(&listed));
+        if let Some(containers) = &setup.plan.program.containers {
+            mounts::clear_config(&containers.mounts, &site.gate, items(&listed));
+        }
         let mut model = replica::model(&project, setup)?;
         let all = services::services(setup.plan)?;
         if setup.info.is_podman {

@@ -32,16 +32,26 @@ fn read_time(value: &Value) -> Option<OffsetDateTime> {
 
 pub(crate) async fn cause(client: &Client, container: &Container, is_podman: bool) -> Result<ExitCause, EngineError> {
     let inspected = find(client, &format!("/containers/{}/json", escaped(&container.id))).await?;
-    // `docker rm --force` also kills a container, but that is not a request to keep its service stopped.
+    let now = OffsetDateTime::now_utc();
     let Some(inspected) = inspected.filter(|inspected| inspected["State"]["Status"] != "removing") else {
-        return Ok(ExitCause::Own);
+        // `docker compose down` stops a container before it removes it. `docker rm --force` only kills it, which is not
+        // a request to keep its service stopped. Podman reports both as a stop.
+        if is_podman {
+            return Ok(ExitCause::Own);
+        }
+        let started = OffsetDateTime::parse(&container.run, &Rfc3339).unwrap_or(now);
+        let since = started.max(OffsetDateTime::UNIX_EPOCH).min(now);
+        return match has_event(client, container, since, now, |event| event["Action"] == "stop").await {
+            Ok(true) => Ok(ExitCause::Hand),
+            Err(error) if error.is_transient() => Err(error),
+            Ok(false) | Err(_) => Ok(ExitCause::Own),
+        };
     };
     let state = &inspected["State"];
     if state["StartedAt"] != container.run.as_str() {
         // The container was restarted manually, for example with `docker restart`.
         return Ok(ExitCause::Hand);
     }
-    let now = OffsetDateTime::now_utc();
     if !is_podman {
         // When Docker starts, it stops any running containers that it finds, and then recreates its default network.
         let bridge = find(client, "/networks/bridge").await?;
@@ -52,7 +62,7 @@ pub(crate) async fn cause(client: &Client, container: &Container, is_podman: boo
         }
     }
     let since = read_time(&state["StartedAt"]).unwrap_or(now).min(now);
-    match was_stopped(client, container, since, now).await {
+    match has_event(client, container, since, now, |event| is_stop(event, container)).await {
         Ok(true) => Ok(ExitCause::Hand),
         // Podman may not have an event log.
         Err(error) if error.is_transient() && !is_podman => Err(error),
@@ -60,18 +70,20 @@ pub(crate) async fn cause(client: &Client, container: &Container, is_podman: boo
     }
 }
 
-async fn was_stopped(
+/// Returns whether one of a container's `kill` and `stop` events in this period matches.
+async fn has_event(
     client: &Client,
     container: &Container,
     since: OffsetDateTime,
     until: OffsetDateTime,
+    matches: impl Fn(&Value) -> bool,
 ) -> Result<bool, EngineError> {
     let stamp = |time: OffsetDateTime| format!("{}.{:09}", time.unix_timestamp(), time.nanosecond());
     let wanted = filters(&[("container", container.id.as_str()), ("event", "kill"), ("event", "stop")]);
     let path = format!("/events?stream=false&since={}&until={}&{wanted}", stamp(since), stamp(until));
     let mut events = client.stream(Request::get(path).timeout(ANSWER_MAX)).await?;
     while let Some(event) = events.line().await? {
-        if is_stop(&event, container) {
+        if matches(&event) {
             return Ok(true);
         }
     }

@@ -16,8 +16,8 @@ use crate::workload::docker::{
         contents::{Object, Project, member, members},
         setup::Setup,
     },
-    inspect::{is_in_project, items, text},
-    names::{COMPOSE_SERVICE, Names, OWNER, WORKLOAD},
+    inspect::{SHORT_ID, is_in_project, items, text},
+    names::{COMPOSE_SERVICE, Names, OWNER, WORKLOAD, is_blocked},
 };
 
 pub(super) struct Naming {
@@ -90,7 +90,7 @@ fn suffix(workload: &Name) -> String {
     format!(".original-of-{workload}")
 }
 
-fn listed_name(container: &Value) -> &str {
+pub(super) fn listed_name(container: &Value) -> &str {
     // A container that others link to is also listed under each of their names.
     let mut names = items(&container["Names"]).iter().map(|name| text(name).trim_start_matches('/'));
     names.find(|name| !name.contains('/')).unwrap_or_default()
@@ -112,19 +112,33 @@ fn makes_way(plan: &ContainerPlan, listed: &Value) -> bool {
     (is_recorded || had_finished) && listed["State"] != "running"
 }
 
-/// Renames a clone to its desired name.
+/// Renames a clone to its desired name. The name is a lock: Compose starts a new container only after it has given that
+/// container the name.
 pub(crate) async fn take_name(client: &Client, plan: &ContainerPlan, container: &Container) -> Result<(), EngineError> {
     let wanted = &container.wanted_name;
     let listed = client.get("/containers/json?all=1").await?;
-    match items(&listed).iter().find(|other| listed_name(other) == wanted) {
+    let holder_of = |name: &str| items(&listed).iter().find(|other| listed_name(other) == name);
+    let as_original = format!("{wanted}{}", suffix(&plan.workload));
+    match holder_of(wanted) {
         None => {}
         Some(holder) if holder["Id"] == container.id.as_str() => return Ok(()),
-        Some(holder) if makes_way(plan, holder) => {
-            rename(client, text(&holder["Id"]), &format!("{wanted}{}", suffix(&plan.workload))).await?;
+        Some(holder) if makes_way(plan, holder) && holder_of(&as_original).is_none() => {
+            rename(client, text(&holder["Id"]), &as_original).await?;
+        }
+        Some(holder) if is_blocked(holder) => {
+            let id = text(&holder["Id"]);
+            rename(client, id, &format!("{wanted}.blocked-{}", id.get(..SHORT_ID).unwrap_or(id))).await?;
         }
         Some(_) => return Err(EngineError::refused(format!("another container has the name {wanted}"))),
     }
-    rename(client, &container.id, wanted).await
+    match rename(client, &container.id, wanted).await {
+        // The engine reserves a name before it lists the container. The clone must not start until it is known whose
+        // container that is.
+        Err(error) if error.message.contains("already in use") => {
+            Err(EngineError::unavailable(format!("someone else is creating a container named {wanted}")))
+        }
+        renamed => renamed,
+    }
 }
 
 /// Restores the names of a workload's originals. An original whose name is taken keeps its suffix.

@@ -1,0 +1,187 @@
+//! Decides what foreign containers mean for the services. A service does not start while one of its foreign containers
+//! is running or can be started.
+//!
+//! Compose stops a container both to replace it and to take the project down. Only the second kind of stop must last,
+//! so a manual stop ends in these cases:
+//!
+//! | what happened | what the user ran |
+//! |---|---|
+//! | A foreign container appeared just before the stop. | `up` or `create` with changed files |
+//! | The container was removed right after its stop, and another container of the service remains. | `up` with a leftover |
+//! | Someone started a foreign container, or tried to. | `up` after `stop` or `down` |
+
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
+
+use postroad_core::{collect::Collect, time::MonotonicTime};
+
+use super::{GRACE_DEFAULT, Services, records::Progress};
+use crate::ports::{
+    engine::ContainerPlan,
+    foreign::{ForeignContainer, ForeignQuery, ForeignState},
+};
+
+/// The longest expected delay between two steps of one Compose command, in addition to a stop timeout.
+const COMPOSE_STEP_MAX: Duration = Duration::from_secs(5);
+
+/// How long a replaced service stays stopped. By then, `docker compose down` has removed the foreign containers too.
+const RESUME_DELAY: Duration = Duration::from_secs(2);
+
+/// How often to look for what emits no event: a failed start, or that a container can now be blocked.
+const POLL_INTERVAL: Duration = Duration::from_secs(2);
+
+/// How long a removed container is reported. The report expires because no user action would clear it.
+const REMOVED_SHOWN_FOR: Duration = Duration::from_mins(15);
+
+/// The longest container name that fits in a report. Otherwise the report has the short ID.
+const NAME_BYTES_MAX: usize = 48;
+const SHORT_ID: usize = 12;
+
+#[derive(Debug, Default)]
+pub(super) struct Foreign {
+    /// The containers at the latest check. `None` before the first check.
+    listed: Option<Vec<ForeignContainer>>,
+    /// The latest container of each service that was removed instead of blocked, and when.
+    removed: BTreeMap<String, (ForeignContainer, MonotonicTime)>,
+    /// When each running service last got a new foreign container.
+    appeared_at: BTreeMap<String, MonotonicTime>,
+    /// When each service was last stopped manually.
+    stopped_at: BTreeMap<String, MonotonicTime>,
+    /// When each service that Compose is replacing starts again.
+    resume_at: BTreeMap<String, MonotonicTime>,
+}
+
+impl Foreign {
+    fn all(&self) -> impl Iterator<Item = &ForeignContainer> {
+        self.listed.iter().flatten()
+    }
+
+    fn of<'a>(&'a self, service: &'a str) -> impl Iterator<Item = &'a ForeignContainer> {
+        self.all().filter(move |container| container.service == service)
+    }
+
+    /// Whether a foreign container of this service is running or can be started.
+    pub(super) fn may_run(&self, service: &str) -> bool {
+        self.of(service).any(|container| container.state != ForeignState::Blocked)
+    }
+
+    fn warning(&self, now: MonotonicTime, service: &str) -> Option<String> {
+        let mut shown = self.of(service).filter(|it| !it.is_adopted || it.state != ForeignState::Blocked);
+        if let Some(ForeignContainer { id, name, state, .. }) = shown.next() {
+            let name = if name.len() <= NAME_BYTES_MAX { name } else { id.get(..SHORT_ID).unwrap_or(id) };
+            return Some(if *state == ForeignState::Blocked {
+                format!("remove a container that Postroad did not create: docker rm {name}")
+            } else {
+                format!("Postroad did not create the container {name}, and has not blocked it yet")
+            });
+        }
+        let (container, at) = self.removed.get(service)?;
+        let ForeignState::Removed { image } = &container.state else { return None };
+        (now.duration_since(*at) < REMOVED_SHOWN_FOR)
+            .then(|| format!("a container that Postroad did not create was saved as {image} and removed"))
+    }
+}
+
+impl Services {
+    pub(in super::super) fn foreign_query(&self, plan: Arc<ContainerPlan>) -> ForeignQuery {
+        let one_offs = self.all.iter().filter(|service| service.is_one_off).map(|service| service.name.clone());
+        ForeignQuery { plan, project: self.project_name.clone(), one_offs: one_offs.collect_set() }
+    }
+
+    /// Processes the engine's list of foreign containers, and returns whether it has changed.
+    pub(in super::super) fn note_foreign(&mut self, now: MonotonicTime, listed: Vec<ForeignContainer>) -> bool {
+        let before = self.foreign.listed.replace(listed.clone());
+        let mut is_started = false;
+        for container in &listed {
+            let known = before.iter().flatten().find(|known| known.id == container.id);
+            if known == Some(container) {
+                continue;
+            }
+            // The first list does not show when anything happened.
+            let has_new_failure = container.has_failed_start && known.is_none_or(|known| !known.has_failed_start);
+            is_started |= container.state == ForeignState::Running || (has_new_failure && before.is_some());
+            if before.is_some() && known.is_none() && !self.stopped.contains_key(&container.service) {
+                self.foreign.appeared_at.insert(container.service.clone(), now);
+            }
+            // A blocked container gives up its name.
+            for own in self.containers.iter().filter(|own| own.service == container.service) {
+                if let Some(record) = self.container_records.get_mut(&own.id) {
+                    record.rename_at = None;
+                }
+            }
+        }
+        if is_started {
+            // Compose aborts at its first error, so it may not have reached all services that it was going to start.
+            for name in self.stopped.keys().cloned().collect::<Vec<_>>() {
+                let needs = self.dependencies(&name);
+                let mut created = listed.iter().filter(|container| !container.is_adopted);
+                if created.any(|container| container.service == name || needs.contains(&container.service)) {
+                    self.lift_stop(&name);
+                }
+            }
+        }
+        before.unwrap_or_default() != listed
+    }
+
+    pub(in super::super) fn note_foreign_removed(&mut self, now: MonotonicTime, container: ForeignContainer) {
+        self.foreign.removed.insert(container.service.clone(), (container, now));
+    }
+
+    /// Records that someone stopped a container of this service.
+    pub(super) fn note_manual_stop(&mut self, now: MonotonicTime, service: &str) {
+        self.foreign.stopped_at.insert(service.to_owned(), now);
+        let appeared_at = self.foreign.appeared_at.remove(service);
+        if appeared_at.is_some_and(|at| now.duration_since(at) <= self.replacement_time(service)) {
+            self.foreign.resume_at.insert(service.to_owned(), now.saturating_add(RESUME_DELAY));
+        }
+    }
+
+    /// Records that someone removed a container of a stopped service.
+    pub(super) fn note_manual_removal(&mut self, now: MonotonicTime, service: &str) {
+        if self.foreign.stopped_at.remove(service).is_some_and(|at| now.duration_since(at) <= COMPOSE_STEP_MAX) {
+            self.foreign.resume_at.insert(service.to_owned(), now.saturating_add(RESUME_DELAY));
+        }
+    }
+
+    /// How long Compose may take from creating a replacement to the exit of the service's container.
+    fn replacement_time(&self, service: &str) -> Duration {
+        let grace = self.service(service).and_then(|service| service.grace);
+        grace.unwrap_or(GRACE_DEFAULT).saturating_add(COMPOSE_STEP_MAX)
+    }
+
+    /// Ends the stops that were part of a replacement.
+    pub(super) fn resume_replaced(&mut self, now: MonotonicTime) {
+        for (name, at) in self.foreign.resume_at.clone() {
+            if now < at {
+                continue;
+            }
+            self.foreign.resume_at.remove(&name);
+            let window = self.replacement_time(&name).saturating_add(RESUME_DELAY);
+            let was_removed = self.foreign.removed.get(&name).is_some_and(|(_, at)| now.duration_since(*at) <= window);
+            // Compose may also prefer a sealed original to its clone.
+            let has_sealed =
+                self.containers.iter().any(|it| it.service == name && self.is_original(it) && !self.is_wanted(it));
+            if was_removed || has_sealed || self.foreign.of(&name).next().is_some() {
+                self.lift_stop(&name);
+            }
+        }
+    }
+
+    /// Updates the warnings in the services' reports.
+    pub(super) fn warn_of_foreign(&mut self, now: MonotonicTime) {
+        for (name, record) in &mut self.service_records {
+            // A service with a warning does not count as starting, so a deploy would not wait for it.
+            let is_starting = record.progress == Progress::Unstarted && !self.stopped.contains_key(name);
+            let is_shown = !is_starting || self.foreign.may_run(name);
+            record.foreign_warning = if is_shown { self.foreign.warning(now, name) } else { None };
+        }
+    }
+
+    /// The times at which the foreign containers need attention without any event.
+    pub(super) fn foreign_deadlines(&self, now: MonotonicTime) -> impl Iterator<Item = MonotonicTime> {
+        let is_polled = self.foreign.all().any(|container| {
+            container.state != ForeignState::Blocked || (!container.is_adopted && !self.stopped.is_empty())
+        });
+        let expiries = self.foreign.removed.values().map(|(_, at)| at.saturating_add(REMOVED_SHOWN_FOR));
+        self.foreign.resume_at.values().copied().chain(expiries).chain(is_polled.then(|| now.saturating_add(POLL_INTERVAL)))
+    }
+}

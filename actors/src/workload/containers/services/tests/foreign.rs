@@ -1,0 +1,91 @@
+//! Tests of containers that Compose creates, stops and removes behind the node's back.
+
+use super::*;
+use crate::ports::foreign::{ForeignContainer, ForeignState};
+
+impl Bench {
+    /// Reports a foreign container of `db` in this state, or that there is none.
+    fn foreign_db(&mut self, state: Option<ForeignState>, has_failed_start: bool) -> &mut Self {
+        let container = |state| ForeignContainer {
+            id: "other".to_owned(),
+            name: "shop-db-1".to_owned(),
+            service: "db".to_owned(),
+            state,
+            has_failed_start,
+            is_adopted: false,
+        };
+        self.services.note_foreign(self.now(), state.map(container).into_iter().collect());
+        self
+    }
+
+    /// Removes a service's container before its exit has been seen.
+    fn remove(&mut self, service: &str, cause: ExitCause) -> &mut Self {
+        let id = self.newest(service).id.clone();
+        self.containers.retain(|it| it.id != id);
+        if self.services.new_exits(&self.containers).iter().any(|it| it.id == id) {
+            self.causes.insert(id, cause);
+        }
+        self
+    }
+
+    fn runs(&self, service: &str) -> bool {
+        self.containers.iter().any(|it| it.service == service && it.pid().is_some())
+    }
+}
+
+#[test]
+fn a_service_starts_only_after_its_foreign_container_is_blocked() {
+    let mut bench = Bench::running();
+    bench.foreign_db(Some(ForeignState::Running), false).remove("db", ExitCause::Own);
+    assert_eq!(bench.steps(), "create db");
+    assert_eq!(bench.foreign_db(Some(ForeignState::Stopped), false).steps(), "");
+    assert_eq!(bench.foreign_db(Some(ForeignState::Blocked), false).steps(), "start db");
+    assert!(bench.state("db").ends_with("did not create: docker rm shop-db-1"), "{}", bench.state("db"));
+    bench.foreign_db(None, false).check("db", true).steps();
+    assert_eq!(bench.state("db"), "is healthy");
+}
+
+#[test]
+fn only_a_stop_that_compose_makes_for_a_replacement_ends() {
+    for (case, events, expected) in [
+        ("up", "create remove", true),
+        ("up that aborts", "create stop", true),
+        ("up with a leftover", "create wait remove", true),
+        ("up with a leftover and a slow removal", "create wait stop remove", true),
+        ("stop with a leftover", "create wait stop", false),
+        ("down", "remove", false),
+        ("down right after up", "create remove destroy", false),
+        ("create after stop", "stop wait create remove", false),
+        ("create after down", "remove wait create", false),
+        ("up after down", "remove wait create fail", true),
+        ("up after down that is faster than the node", "remove wait run block", true),
+    ] {
+        let mut bench = Bench::running();
+        bench.foreign_db(None, false);
+        for event in events.split(' ') {
+            match event {
+                "create" | "block" => bench.foreign_db(Some(ForeignState::Blocked), false),
+                "fail" => bench.foreign_db(Some(ForeignState::Blocked), true),
+                "run" => bench.foreign_db(Some(ForeignState::Running), false),
+                "destroy" => bench.foreign_db(None, false),
+                "stop" => bench.interrupt("db", ExitCause::Hand),
+                "remove" => bench.remove("db", ExitCause::Hand),
+                _ => bench.wait(60),
+            }
+            .steps();
+        }
+        bench.wait(2).steps();
+        assert_eq!(bench.runs("db"), expected, "{case}");
+    }
+}
+
+#[test]
+fn a_project_that_was_taken_down_stays_without_containers() {
+    let mut bench = Bench::running();
+    bench.services.workload = "shop".to_owned();
+    assert_eq!(bench.remove("web", ExitCause::Hand).remove("worker", ExitCause::Hand).steps(), "");
+    assert_eq!(bench.wait(10).remove("db", ExitCause::Hand).steps(), "");
+    assert_eq!(bench.wait(3_600).after(life::End::Reload).steps(), "");
+    bench.services.workload = "shop".to_owned();
+    assert_eq!(bench.state("db"), "was stopped by hand; to start it: postroad workload restart shop");
+}
