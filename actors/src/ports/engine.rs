@@ -23,7 +23,7 @@ use super::{
     original::{Description, OriginalQuery, StorageTask},
     output::OutputFuture,
     secret::ReplicaSecret,
-    services::{Announcement, Endpoint, Need, ProjectEngine},
+    services::{Announcement, Endpoint, Need, ProjectEngine, UnixListener},
 };
 
 /// A call to the engine. It completes within a bounded time, and nothing is sent until it is polled.
@@ -175,6 +175,12 @@ pub trait ReplicaNetwork: Send + Sync + fmt::Debug {
     #[doc(hidden)]
     fn listening_ports(&self, _container: &Container) -> BTreeSet<u16> {
         BTreeSet::new()
+    }
+
+    /// The Unix sockets on which a container listens, excluding those without a path.
+    #[doc(hidden)]
+    fn unix_listeners(&self, _container: &Container) -> Vec<UnixListener> {
+        Vec::new()
     }
 
     /// Tells a project's containers the addresses of its services. Returns the IDs of the containers that should have

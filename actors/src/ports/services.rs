@@ -22,9 +22,10 @@ use postroad_cluster::{
     },
 };
 use postroad_core::time::MonotonicTime;
+use postroad_transport::network::{Pending, TcpStream};
 use serde::{Deserialize, Serialize};
 
-use super::engine::{Container, ContainerPlan, ContainerState, EngineError, EngineFuture, Gate, WakeFuture};
+use super::engine::{Container, ContainerPlan, ContainerState, EngineError, EngineFuture, ExecOutput, Gate, WakeFuture};
 
 /// The engine API that manages a project's services individually. Every call is idempotent.
 pub trait ProjectEngine: Send + Sync + fmt::Debug {
@@ -54,6 +55,12 @@ pub trait ProjectEngine: Send + Sync + fmt::Debug {
 
     /// Sends a container its stop signal, and kills it after this time.
     fn stop(&self, container: String, grace: Duration) -> EngineFuture<()>;
+
+    /// Runs a container's own health check now, and returns whether it passed. The default suits an engine whose
+    /// reported results are always current.
+    fn run_health_check(&self, _container: String) -> EngineFuture<bool> {
+        Box::pin(ready(Ok(true)))
+    }
 
     /// Why a container exited. The engine keeps this information only briefly.
     fn exit_cause(&self, container: Container) -> EngineFuture<ExitCause>;
@@ -177,6 +184,16 @@ pub struct Endpoint {
     pub network: String,
     pub addresses: Vec<IpAddr>,
     pub aliases: Vec<String>,
+}
+
+/// A listening Unix socket that was bound to a path.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct UnixListener {
+    /// The inode of the socket itself, which identifies it.
+    pub id: u64,
+    pub path: String,
+    /// The inode of the file that is at the path now, if there is one.
+    pub file: Option<u64>,
 }
 
 /// The name resolution data that a project's containers have received.
@@ -331,6 +348,23 @@ pub trait ProjectHandle: Send + Sync {
     /// Reports that the workload's health check passed.
     fn note_passed(&self);
 
+    /// Runs the main service's own health check now, and returns whether it passed. A service without one passes.
+    fn repeat_own_check(&self) -> EngineFuture<bool>;
+
+    /// Whether a service has several containers. An empty name stands for the main service.
+    fn is_scaled(&self, service: &str) -> bool;
+
+    /// The IDs of the main service's newest running containers, if the service is scaled.
+    fn scaled_containers(&self) -> Vec<String>;
+
+    fn connect_to_container(&self, id: &str, port: u16, avoids_loopback: bool) -> Pending<TcpStream>;
+
+    fn exec_in_container(&self, id: &str, command: Vec<String>, timeout: Duration) -> EngineFuture<ExecOutput>;
+
+    /// Reports whether one of the [`Self::scaled_containers`] passed the workload's health check. `None` clears the
+    /// result.
+    fn note_container_check(&self, id: &str, has_passed: Option<bool>);
+
     /// Reports that the workload's health check has definitely failed. This restarts the main service, unless the new
     /// version of another service is at fault.
     fn heal(&self);
@@ -373,6 +407,9 @@ pub struct Standing {
     pub may_prove: bool,
     /// A manually stopped service. While there is one, failed checks do not count.
     pub stopped_by_hand: Option<String>,
+    /// A server behind the main service that is down because an update is replacing it. While there is one, failed
+    /// checks do not count.
+    pub replaced_server: Option<String>,
     pub overlap: Option<OverlapStage>,
     pub services: Vec<ServiceReport>,
 }

@@ -15,6 +15,7 @@ use postroad_cluster::{
     },
 };
 use postroad_runtime::{actor::EffectHandler, handle::Handle};
+use tokio::sync::Semaphore;
 
 use super::{
     Workloads,
@@ -25,10 +26,15 @@ use super::{
 use crate::{
     addresses,
     context::NodeContext,
-    ports::{driver::ContainerHandle, services::Holdup, sleep},
+    ports::{driver::ContainerHandle, services::{Holdup, ProjectHandle}, sleep},
 };
 
 type Me = Handle<Checker>;
+
+/// While a container of a scaled service fails, the containers are checked again at this interval and up to this many
+/// times. A container that was only slower to start then gets connections before the next regular check.
+const RECHECK_INTERVAL: Duration = Duration::from_secs(1);
+const RECHECKS_MAX: u32 = 30;
 
 /// Executes the checker's effects.
 #[derive(Clone)]
@@ -36,6 +42,8 @@ pub(super) struct CheckerHandler {
     workloads: Arc<Workloads>,
     workload: Name,
     is_resumed: bool,
+    /// Has one permit, which is held while the containers of a scaled service are being checked.
+    container_checks: Arc<Semaphore>,
 }
 
 /// Converts a check result into an event. Failures do not count against a replica that the engine has not started.
@@ -50,6 +58,12 @@ fn ended(replica: &RunningReplica, result: Result<(), Miss>) -> Event {
         && let Some(service) = replica.project().and_then(|project| project.standing().stopped_by_hand)
     {
         return unanswered(format!("its service {service} {}", ServiceReport::WAS_STOPPED), true);
+    }
+    if result.is_err()
+        && replica.serves
+        && let Some(service) = replica.project().and_then(|project| project.standing().replaced_server)
+    {
+        return unanswered(format!("its service {service} is being replaced"), true);
     }
     match (result, delay) {
         (Ok(()), _) => Event::Checked { epoch, failure: None },
@@ -70,7 +84,7 @@ async fn run(replica: &RunningReplica, command: Vec<String>, timeout: Duration) 
     }
 }
 
-async fn ask_engine(node: &NodeContext, replica: &RunningReplica, timeout: Duration) -> Result<(), Miss> {
+async fn inspect(node: &NodeContext, replica: &RunningReplica, timeout: Duration) -> Result<(), Miss> {
     let containers = replica.handle.containers().ok_or_else(|| Miss::Failed("it has no containers".to_owned()))?;
     tokio::select! {
         biased;
@@ -82,6 +96,38 @@ async fn ask_engine(node: &NodeContext, replica: &RunningReplica, timeout: Durat
             Err(Miss::Unanswered(format!("the engine gave no answer within {} s", timeout.as_secs())))
         }
     }
+}
+
+/// To confirm an update, this also runs the main service's own check, because the engine's result may be older.
+async fn ask_engine(node: &NodeContext, replica: &RunningReplica, timeout: Duration, is_confirming: bool) -> Result<(), Miss> {
+    inspect(node, replica, timeout).await?;
+    let Some(project) = replica.project().filter(|_| is_confirming) else { return Ok(()) };
+    if project.repeat_own_check().await? {
+        return Ok(());
+    }
+    let main = project.standing().main.unwrap_or_default();
+    Err(Miss::Failed(format!("the health check of the service {main} fails since the old containers stopped")))
+}
+
+/// Checks each container of a scaled main service, and returns whether none failed. The results only select the
+/// containers that get connections.
+async fn check_containers(node: &NodeContext, replica: &RunningReplica, probe: &Probe, timeout: Duration) -> bool {
+    let Some(project) = replica.project() else { return true };
+    let mut is_healthy = true;
+    for id in project.scaled_containers() {
+        let has_passed = match probe {
+            Probe::Http(http) => Some(readiness::passes_in(node, replica, &id, http, timeout).await),
+            Probe::Command(command) => {
+                let output = project.exec_in_container(&id, command.clone(), timeout).await;
+                output.ok().map(|output| output.exit_code == Some(0))
+            }
+            // Each connection already skips the containers that refuse it or fail their own check.
+            Probe::Tcp { .. } | Probe::Engine { .. } => None,
+        };
+        project.note_container_check(&id, has_passed);
+        is_healthy &= has_passed != Some(false);
+    }
+    is_healthy
 }
 
 impl CheckerHandler {
@@ -97,12 +143,35 @@ impl CheckerHandler {
             });
         }
         let is_resumed = checker.watch.is_some();
-        (checker, Self { workloads: Arc::clone(workloads), workload: workload.clone(), is_resumed })
+        let container_checks = Arc::new(Semaphore::new(1));
+        (checker, Self { workloads: Arc::clone(workloads), workload: workload.clone(), is_resumed, container_checks })
     }
 
     /// The replica with this epoch, unless it is stopping. The checker learns about a stop slightly later.
     fn replica(&self, epoch: Epoch) -> Option<RunningReplica> {
         self.workloads.replicas.get(&self.workload).filter(|replica| replica.epoch == epoch && !replica.is_ending)
+    }
+
+    /// Starts checking the containers of a scaled main service, unless that is already in progress.
+    fn spawn_container_checks(&self, replica: &RunningReplica, probe: &Probe, timeout: Duration, me: &Me) {
+        if !replica.project().is_some_and(|project| project.is_scaled("")) {
+            return;
+        }
+        let Ok(permit) = Arc::clone(&self.container_checks).try_acquire_owned() else { return };
+        let handler = self.clone();
+        let RunningReplica { epoch, version, .. } = *replica;
+        let probe = probe.clone();
+        me.spawn(async move {
+            let node = &handler.workloads.node;
+            for _ in 0..RECHECKS_MAX {
+                let Some(replica) = handler.replica(epoch).filter(|replica| replica.version == version) else { break };
+                if check_containers(node, &replica, &probe, timeout).await {
+                    break;
+                }
+                sleep(&*node.clock, RECHECK_INTERVAL).await;
+            }
+            drop(permit);
+        });
     }
 
     /// A check that fails while the replica is paused for a copy is repeated afterward. The second result always
@@ -119,6 +188,8 @@ impl CheckerHandler {
                 workloads.replicas.thawed(&workload).await;
             }
             let began = node.now();
+            let standing = replica.project().map(ProjectHandle::standing).unwrap_or_default();
+            let is_settled = standing.may_prove;
             let tell = |result: Result<(), Miss>| {
                 // The result is dropped if the main service was updated or restarted during the check, because it
                 // describes the earlier run.
@@ -133,15 +204,16 @@ impl CheckerHandler {
                 {
                     project.note_passed();
                 }
+                workloads.replicas.note_check(&workload, &replica, is_settled, result.is_ok());
                 let _ = back.send(ended(&replica, result));
             };
-            match replica.project().and_then(|project| project.standing().holdup) {
+            match standing.holdup {
                 Some(Holdup::Waiting(why)) => return tell(Err(Miss::Waiting(why))),
                 Some(command @ Holdup::Command) => {
                     return tell(Err(Miss::Waiting(format!("it {}", command.into_reason()))));
                 }
                 Some(Holdup::Failed(why)) => return tell(Err(Miss::Failed(why))),
-                None => {}
+                None => handler.spawn_container_checks(&replica, &probe, timeout, &back),
             }
             // Another program on the port could pass the check instead of the replica.
             let owned = match replica.host_port {
@@ -161,13 +233,14 @@ impl CheckerHandler {
                     .update(&workload, epoch, |replica| replica.is_redirected = result == Ok(Pass::Redirect));
                 tell(result.map(drop).map_err(Miss::Failed));
             };
+            let is_confirming = is_settled && replica.is_confirmation_due();
             match probe {
                 Probe::Http(http) => {
                     readiness::check(&node, &replica, http.port, Some(&http), timeout, tell_port).await;
                 }
                 Probe::Tcp { port } => readiness::check(&node, &replica, port, None, timeout, tell_port).await,
                 Probe::Command(command) => tell(run(&replica, command, timeout).await),
-                Probe::Engine { port } => match (ask_engine(&node, &replica, timeout).await, port) {
+                Probe::Engine { port } => match (ask_engine(&node, &replica, timeout, is_confirming).await, port) {
                     (verdict @ Err(Miss::Failed(_)), _) | (verdict, None) => tell(verdict),
                     // A refused connection is a failure even while the engine is unresponsive.
                     (verdict, Some(port)) => {

@@ -61,6 +61,33 @@ pub(super) async fn check(
     }
 }
 
+/// Whether one container of a project passes the HTTP check.
+pub(super) async fn passes_in(
+    node: &NodeContext,
+    replica: &RunningReplica,
+    container: &str,
+    http: &HealthCheck,
+    timeout: Duration,
+) -> bool {
+    let asking = async {
+        let mut tcp = replica.connect_to_container(container, http.port)?.await.ok()?;
+        let answer = ask(&mut tcp, http).await?;
+        Some((tcp, HealthCheck::is_passed(&answer)))
+    };
+    let asked = tokio::select! {
+        biased;
+        asked = asking => asked,
+        () = sleep(&*node.clock, timeout) => None,
+    };
+    let Some((tcp, has_passed)) = asked else { return false };
+    tokio::select! {
+        biased;
+        () = sleep(&*node.clock, LEAVE_TIMEOUT) => {}
+        () = leave(tcp) => {}
+    }
+    has_passed
+}
+
 /// Describes the first of these services that does not serve on its port, if any.
 pub(super) async fn find_unserved(
     node: &NodeContext,

@@ -12,6 +12,7 @@
 //! - `open`: counts the connections to a replica
 //! - `drain`: waits for those connections before a stop
 //! - `containers`, `project`: additional handling for containers and Compose projects
+//! - `confirmation`: watches a project after an update has stopped its old containers
 //! - `one_offs`, `commands`: commands that run alongside a replica and inside it
 //! - `deadlines`: how long the keepers may let a workload run
 //! - `notes`: the state that is passed to the next worker
@@ -71,6 +72,7 @@ use crate::{
 mod arrivals;
 mod asked;
 mod commands;
+mod confirmation;
 mod containers;
 mod custody;
 mod deadlines;

@@ -1,6 +1,8 @@
 //! Tests services that are replaced while their old containers keep running, also behind the project's own nginx
 //! (AV-15).
 
+mod proxies;
+
 use std::fs;
 
 use postroad_test_support::{

@@ -77,6 +77,18 @@ impl Image {
         self
     }
 
+    /// Adds a layer with one of this machine's programs and its shared libraries. Returns `None` if it is not installed.
+    pub fn program(self, name: &str) -> Option<Self> {
+        let program = programs::find(&[name])?.remove(0);
+        let mut files = vec![(format!("/bin/{name}"), fs::read(&program).unwrap())];
+        // For a static program, `ldd` prints no path.
+        let libraries = String::from_utf8(Command::new("ldd").arg(&program).output().unwrap().stdout).unwrap();
+        for library in libraries.split_whitespace().filter(|word| word.starts_with('/')) {
+            files.push((library.to_owned(), fs::read(library).unwrap()));
+        }
+        Some(self.layer(&files.iter().map(|(path, content)| (path.as_str(), content)).collect::<Vec<_>>()))
+    }
+
     /// Adds a layer with `bytes` of incompressible data, which differs for each random seed.
     #[must_use]
     pub fn noise(self, seed: u64, bytes: usize) -> Self {

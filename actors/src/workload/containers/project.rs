@@ -1,14 +1,18 @@
 //! The node's requests to a Compose project replica. A request only changes the shared state and wakes the project's
 //! loop (`project_loop`), which then does the work.
 
+use std::{future::ready, time::Duration};
+
 use postroad_cluster::workload::record::ProgramSpec;
+use postroad_transport::network::{Pending, TcpStream};
 
 use super::{
     project_state::{Project, terms},
     replica::Replica,
+    services::Choice,
 };
 use crate::ports::{
-    engine::{ContainerPlan, EngineError},
+    engine::{ContainerPlan, EngineError, EngineFuture, ExecOutput},
     services::{OverlapRules, ProjectHandle, Quiet, Service, Standing},
 };
 
@@ -108,6 +112,40 @@ impl ProjectHandle for Replica {
         if is_awaited {
             self.request(|project| project.services.note_passed());
         }
+    }
+
+    fn repeat_own_check(&self) -> EngineFuture<bool> {
+        let main = self.standing().main;
+        let container = main.and_then(|main| self.state().running_container(Some(&main), Choice::Newest).ok());
+        match self.engine.projects().zip(container) {
+            Some((engine, container)) => engine.run_health_check(container),
+            None => Box::pin(ready(Ok(true))),
+        }
+    }
+
+    fn is_scaled(&self, service: &str) -> bool {
+        self.state().project.as_ref().is_some_and(|project| project.services.is_scaled(service))
+    }
+
+    fn scaled_containers(&self) -> Vec<String> {
+        let state = self.state();
+        let containers = state.project.iter().flat_map(|project| project.services.scaled_containers("", Choice::Newest));
+        containers.map(|container| container.id.clone()).collect()
+    }
+
+    fn connect_to_container(&self, id: &str, port: u16, avoids_loopback: bool) -> Pending<TcpStream> {
+        let state = self.state();
+        let container = state.containers.iter().find(|container| container.id == id);
+        let service = container.map_or("", |container| container.service.as_str());
+        self.network.connect_among(service, port, avoids_loopback, &|_, other| other == id)
+    }
+
+    fn exec_in_container(&self, id: &str, command: Vec<String>, timeout: Duration) -> EngineFuture<ExecOutput> {
+        self.engine.exec(id.to_owned(), command, timeout)
+    }
+
+    fn note_container_check(&self, id: &str, has_passed: Option<bool>) {
+        self.with_project(|project| project.services.note_container_check(id, has_passed));
     }
 
     fn heal(&self) {

@@ -6,12 +6,15 @@ use std::collections::BTreeMap;
 use super::{host::Host, replica::Replica};
 use crate::ports::{engine::Container, services::Announcement};
 
-/// Tells the services which ports the containers listen on, for containers whose readiness is undecided.
+/// Tells the services what the containers listen on, for each service that is being replaced.
 pub(super) fn look_at_ports(replica: &Replica, containers: &[Container]) {
     let mut listening = BTreeMap::new();
     for container in containers {
-        if replica.with_project(|project| project.services.is_served_by_formers(&container.service)) {
-            listening.insert(container.id.clone(), replica.network.listening_ports(container));
+        if replica.with_project(|project| project.services.tracks_listeners(&container.service)) {
+            let ports = replica.network.listening_ports(container);
+            let sockets = replica.network.unix_listeners(container);
+            replica.with_project(|project| project.services.note_listeners(container, !ports.is_empty(), sockets));
+            listening.insert(container.id.clone(), ports);
         }
     }
     replica.with_project(|project| project.services.listening = listening);

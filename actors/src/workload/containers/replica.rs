@@ -161,6 +161,16 @@ impl Replica {
     }
 }
 
+/// Tries the second connection only if the first fails.
+fn with_fallback(first: Pending<TcpStream>, second: Pending<TcpStream>) -> Pending<TcpStream> {
+    Box::pin(async move {
+        match first.await {
+            Ok(tcp) => Ok(tcp),
+            Err(_) => second.await,
+        }
+    })
+}
+
 impl ReplicaHandle for Replica {
     fn order(&self, order: Order) {
         self.change(|state| state.take_order(order));
@@ -268,7 +278,9 @@ impl ContainerHandle for Replica {
     }
 
     fn connect_to(&self, service: &str, port: u16, avoids_loopback: bool, is_check: bool) -> Pending<TcpStream> {
-        let state = self.state();
+        let mut state = self.state();
+        let project = state.project.as_mut().filter(|_| !is_check);
+        let targets = project.map(|project| project.services.next_targets(service)).unwrap_or_default();
         let service = if service.is_empty() { state.main_service.as_str() } else { service };
         let connect = |choice: Choice| {
             let is_chosen = |its_service: &str, id: &str| state.is_chosen(choice, its_service, id);
@@ -277,19 +289,17 @@ impl ContainerHandle for Replica {
         if is_check {
             return connect(Choice::Newest);
         }
-        let front = connect(Choice::Front);
+        let mut connecting = connect(Choice::Front);
+        for target in targets.iter().rev() {
+            let preferred = self.network.connect_among(service, port, avoids_loopback, &|_, id| id == target);
+            connecting = with_fallback(preferred, connecting);
+        }
         if !state.project.as_ref().is_some_and(|project| project.services.has_overlaps()) {
-            return front;
+            return connecting;
         }
         // With this fallback, a crash of a container on trial loses no connection, no matter how late the engine
         // reports it.
-        let standing_by = connect(Choice::StandingBy);
-        Box::pin(async move {
-            match front.await {
-                Ok(tcp) => Ok(tcp),
-                Err(_) => standing_by.await,
-            }
-        })
+        with_fallback(connecting, connect(Choice::StandingBy))
     }
 
     fn exec(&self, service: Option<String>, command: Vec<String>, timeout: Duration) -> EngineFuture<ExecOutput> {

@@ -3,7 +3,10 @@
 use std::{
     collections::BTreeMap,
     io,
-    sync::{Arc, Mutex},
+    sync::{
+        Arc, Mutex,
+        atomic::{AtomicBool, Ordering},
+    },
     task::{Context, Poll},
 };
 
@@ -16,6 +19,8 @@ pub(super) struct OpenConnections {
     /// The count for each service that has connections. The main service has an empty name here.
     counts: Mutex<BTreeMap<String, usize>>,
     has_closed: Notify,
+    /// Whether a connection has closed since the last call to [`Self::take_activity`].
+    was_used: AtomicBool,
 }
 
 /// A guard that counts a connection until it is dropped.
@@ -38,6 +43,11 @@ impl OpenConnections {
 
     pub(super) fn is_empty(&self) -> bool {
         lock(&self.counts).is_empty()
+    }
+
+    /// Whether any connection was open since the last call.
+    pub(super) fn take_activity(&self) -> bool {
+        self.was_used.swap(false, Ordering::Relaxed) || !self.is_empty()
     }
 
     /// The services that have connections.
@@ -75,6 +85,7 @@ impl Open {
 
 impl Drop for Open {
     fn drop(&mut self) {
+        self.connections.was_used.store(true, Ordering::Relaxed);
         let mut counts = lock(&self.connections.counts);
         let Some(count) = counts.get_mut(&self.service) else { return };
         *count -= 1;

@@ -13,7 +13,11 @@ use postroad_cluster::{
 use postroad_core::level::Level;
 use postroad_runtime::locks::lock;
 
-use super::{Asked, Replicas, RunningReplica, running};
+use super::{
+    Asked, Replicas, RunningReplica,
+    confirmation::{Confirmation, Observation},
+    running,
+};
 use crate::{
     ports::{
         driver::ContainerSetup,
@@ -45,6 +49,11 @@ impl RunningReplica {
         self.run = self.run.wrapping_add(1);
         self.is_found = self.serves;
         self.health = None;
+    }
+
+    /// Whether no check has passed yet since an update stopped its old containers.
+    pub(in crate::workload) fn is_confirmation_due(&self) -> bool {
+        self.confirmation == Confirmation::Due
     }
 
     /// Whether it can be updated to this view in place.
@@ -162,6 +171,7 @@ impl Replicas {
         tracing::info!(%workload, epoch = epoch.0, "updating the services of the replica that have changed");
         containers.set_program(&wanted.program);
         present.version = wanted.version;
+        present.confirmation = Confirmation::of_update(wanted.prove_after_seconds.is_some());
         present.avoids_loopback = wanted.avoids_loopback;
         present.program = Arc::new(wanted.program.clone());
         true
@@ -193,6 +203,27 @@ impl Replicas {
             let writes =
                 Asked { epoch: replica.epoch, version: replica.version, at: replica.since }.writes(workload, None);
             let _ = self.node.store.write_when_possible(writes, Box::new(drop));
+        }
+    }
+
+    /// Counts a health check toward the confirmation of an update. `checked` is the replica when the check started.
+    pub(in crate::workload) fn note_check(
+        &self,
+        workload: &Name,
+        checked: &RunningReplica,
+        is_settled: bool,
+        has_passed: bool,
+    ) {
+        let mut is_confirmed = false;
+        self.update(workload, checked.epoch, |replica| {
+            if replica.run == checked.run && replica.confirmation != Confirmation::Done {
+                let seen = Observation { is_settled, has_passed, has_traffic: replica.open.take_activity() };
+                replica.confirmation = replica.confirmation.after(self.node.now(), seen);
+                is_confirmed = replica.confirmation == Confirmation::Done;
+            }
+        });
+        if is_confirmed {
+            self.inform_checker(workload);
         }
     }
 

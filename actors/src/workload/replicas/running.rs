@@ -18,7 +18,7 @@ use postroad_cluster::{
 use postroad_core::time::{MonotonicTime, WallTime};
 use postroad_transport::network::{Pending, TcpStream};
 
-use super::open::OpenConnections;
+use super::{confirmation::Confirmation, open::OpenConnections};
 use crate::{
     context::NodeContext,
     ports::{driver::ContainerHandle, replica::ReplicaHandle},
@@ -70,6 +70,8 @@ pub(crate) struct RunningReplica {
     /// Why it does not serve one of the workload's addresses during its trial. This keeps its revision from being
     /// proven.
     pub(crate) unserved_address: Option<String>,
+    /// Its revision is not proven until this is done.
+    pub(super) confirmation: Confirmation,
     /// Whether its latest check got a redirect.
     pub(crate) is_redirected: bool,
     /// What to do after it stops, if it was stopped for being unhealthy.
@@ -127,6 +129,7 @@ impl RunningReplica {
             health: None,
             is_port_doubted: false,
             unserved_address: None,
+            confirmation: Confirmation::Done,
             is_redirected: false,
             remedy: None,
             reloaded: replica.reloaded,
@@ -150,7 +153,10 @@ impl RunningReplica {
         if let Some(containers) = handle.containers() {
             containers.set_program(&replica.program);
         }
-        Self { is_found: true, serves: true, links: None, ..Self::new(node, workload, epoch, replica, since, handle) }
+        let is_project = handle.containers().and_then(ContainerHandle::project).is_some();
+        let confirmation = Confirmation::of_update(is_project && replica.prove_after_seconds.is_some());
+        let new = Self::new(node, workload, epoch, replica, since, handle);
+        Self { is_found: true, serves: true, links: None, confirmation, ..new }
     }
 
     /// Connects to one of its ports. For a process, these are host ports. An empty `service` means the main service.
@@ -167,6 +173,11 @@ impl RunningReplica {
             Some(containers) => containers.connect_to(service, port, self.avoids_loopback, true),
             None => node.network.tcp_connect((Ipv4Addr::LOCALHOST, port).into()),
         }
+    }
+
+    /// Like `connect`, for a health check of one container of a project.
+    pub(crate) fn connect_to_container(&self, id: &str, port: u16) -> Option<Pending<TcpStream>> {
+        Some(self.handle.containers()?.project()?.connect_to_container(id, port, self.avoids_loopback))
     }
 
     /// Applies changes to its own version's settings, and returns the view for its checker. `findings` is `None` if no
@@ -190,11 +201,16 @@ impl RunningReplica {
         let newer = wanted.filter(|wanted| wanted.version > self.version);
         let strict = view.workloads.get(workload).filter(|item| item.replica.is_some());
         let lease = strict.filter(|_| !view.placements.contains_key(workload)).map(|item| &item.lease);
+        // The trial continues, with its frequent checks, until the update is confirmed.
+        let trial = |seconds: u32| match self.confirmation {
+            Confirmation::Done => Duration::from_secs(seconds.into()),
+            Confirmation::Due | Confirmation::Watching { .. } => Duration::MAX,
+        };
         Watched {
             epoch: self.epoch,
             version: self.version,
             check: self.check.clone(),
-            prove_after: own.and_then(|own| own.prove_after_seconds).map(|seconds| Duration::from_secs(seconds.into())),
+            prove_after: own.and_then(|own| own.prove_after_seconds).map(trial),
             is_found: self.is_found,
             has_lease: lease.is_some(),
             may_move: lease.is_some_and(|lease| lease.candidates.iter().any(|node| *node != me && lease.admits(*node))),

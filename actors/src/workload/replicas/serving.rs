@@ -15,6 +15,10 @@ use postroad_transport::network::{Pending, TcpStream};
 use super::{Replicas, RunningReplica, running::wanted, slots::Slots};
 use crate::ports::services::ProjectHandle;
 
+/// How many requests a connection to a scaled service carries. Only new connections are spread over its containers, so
+/// one reused connection would send all requests of a quiet site to the same container.
+const SCALED_REQUESTS_MAX: u32 = 4;
+
 /// Identifies the target of a connection. A reused connection gets a request only while this is unchanged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Serving {
@@ -24,12 +28,16 @@ pub(crate) struct Serving {
     avoids_loopback: bool,
     /// See [`ProjectHandle::generation`].
     generation: Option<u64>,
+    /// Whether the service has several containers.
+    is_scaled: bool,
 }
 
 impl Serving {
-    /// Whether a connection to this target may get another request. `now` is the target that currently serves.
-    pub(crate) fn allows_reuse(self, now: Option<Self>) -> bool {
-        self.generation.is_some() && now == Some(self)
+    /// Whether a connection to this target may get another request. `now` is the target that currently serves, and
+    /// `reuses` is how often the connection has been reused so far.
+    pub(crate) fn allows_reuse(self, now: Option<Self>, reuses: u32) -> bool {
+        let is_used_up = self.is_scaled && reuses >= SCALED_REQUESTS_MAX - 1;
+        self.generation.is_some() && now == Some(self) && !is_used_up
     }
 }
 
@@ -69,7 +77,8 @@ impl Replicas {
         let running = lock(&self.running);
         let replica = self.find_serving(&running, workload, &backend.service)?;
         let generation = replica.project().map_or(Some(0), ProjectHandle::generation);
-        Some(Serving { epoch: replica.epoch, avoids_loopback: replica.avoids_loopback, generation })
+        let is_scaled = replica.project().is_some_and(|project| project.is_scaled(&backend.service));
+        Some(Serving { epoch: replica.epoch, avoids_loopback: replica.avoids_loopback, generation, is_scaled })
     }
 
     /// Connects to a backend, if a replica currently serves it. `port` is the workload's port according to the

@@ -36,6 +36,8 @@ struct GuardedWrite {
     backend: BackendId,
     /// The replica that served when the connection was made.
     serving: Serving,
+    /// The number of requests after the first.
+    reuses: u32,
 }
 
 /// What the parser has found in the bytes of one write.
@@ -54,8 +56,8 @@ pub(super) fn guard(
     serving: Serving,
     tcp: TcpStream,
 ) -> TcpStream {
-    let write =
-        GuardedWrite { write: tcp.write, starts: RequestStarts::default(), routing, workload, backend, serving };
+    let starts = RequestStarts::default();
+    let write = GuardedWrite { write: tcp.write, starts, routing, workload, backend, serving, reuses: 0 };
     TcpStream { write: Box::new(write), ..tcp }
 }
 
@@ -63,7 +65,7 @@ impl GuardedWrite {
     /// Whether the replica at the end of this connection may get a request now.
     fn replica_serves(&self) -> bool {
         let Some(routing) = self.routing.upgrade() else { return false };
-        self.serving.allows_reuse(routing.serving(&self.workload, self.backend))
+        self.serving.allows_reuse(routing.serving(&self.workload, self.backend), self.reuses)
     }
 
     /// Runs a copy of the parser over the first `count` of these bytes.
@@ -91,7 +93,9 @@ impl TcpWrite for GuardedWrite {
         }
         let written = ready!(self.write.poll_write(context, slices))?;
         // The parser advances only over the written bytes, because the caller offers the others again.
-        self.starts = if written == offered { scanned.starts } else { self.scan(slices, written).starts };
+        let scanned = if written == offered { scanned } else { self.scan(slices, written) };
+        self.starts = scanned.starts;
+        self.reuses = self.reuses.saturating_add(scanned.begins_request.into());
         Poll::Ready(Ok(written))
     }
 

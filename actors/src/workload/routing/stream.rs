@@ -51,6 +51,8 @@ pub struct ReplicaStream {
     ends: Reached,
     /// The replica at the other end, if that is on this node.
     local: Option<Serving>,
+    /// How often the connection was taken from a pool.
+    reuses: u32,
     /// Completes when the connection must close, because the replica moved or this node may no longer connect to it.
     revoked: Pin<Box<OwnedNotified>>,
     counters: Arc<FlowCounters>,
@@ -154,6 +156,7 @@ impl Routing {
             backend,
             ends,
             local: served_before.filter(is_known),
+            reuses: 0,
             revoked: Box::pin(flow.ended()),
             counters,
             carried: 0,
@@ -248,7 +251,7 @@ impl ReplicaStream {
     pub(super) fn leads_to(&self, serving: Option<Serving>) -> bool {
         match &self.ends {
             Reached::Here(_) => {
-                self.local.is_some_and(|local| local.allows_reuse(serving)) || !self.own.leads_to_replica()
+                self.local.is_some_and(|local| local.allows_reuse(serving, self.reuses)) || !self.own.leads_to_replica()
             }
             Reached::There(stream) => stream.is_guarded(),
         }
@@ -263,6 +266,7 @@ impl ReplicaStream {
     pub(super) fn resume(&mut self, counted: Counted) {
         self.counted = Some(counted);
         self.carried = 0;
+        self.reuses = self.reuses.saturating_add(1);
     }
 
     fn note_carried(&mut self, bytes: usize) {

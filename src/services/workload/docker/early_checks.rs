@@ -3,11 +3,12 @@
 
 use std::{
     collections::BTreeMap,
+    path::PathBuf,
     sync::{Arc, Mutex},
     time::Duration,
 };
 
-use postroad_actors::ports::engine::{Container, WakeFuture};
+use postroad_actors::ports::engine::{Container, EngineError, WakeFuture};
 use postroad_runtime::locks::lock;
 use serde_json::Value;
 use tokio::{
@@ -20,6 +21,7 @@ use super::{
     definition::contents::is_set,
     exec,
     inspect::{HEALTH_DEFAULT, items, text},
+    network::pins,
 };
 use crate::workload::tcp_table::listeners_of;
 
@@ -31,6 +33,10 @@ const PAUSE_MAX: Duration = Duration::from_secs(2);
 /// default interval. Common database images initialize a new volume with a temporary server that has only a local
 /// socket but passes their usual checks. A broker's check may also create files that its server then cannot read.
 const UNLISTENING_FOR: Duration = HEALTH_DEFAULT;
+
+/// How long to postpone checks for a container that is waiting for its pins. Without them, a check that calls the
+/// service by name may reach the old container. Pins normally arrive within milliseconds.
+const UNPINNED_FOR: Duration = Duration::from_secs(5);
 
 /// How often a container that has passed is polled to see whether the engine has its own result.
 const VERDICT_INTERVAL: Duration = Duration::from_secs(30);
@@ -54,6 +60,7 @@ impl EarlyChecks {
     pub(super) fn apply(self: &Arc<Self>, containers: &mut [Container]) {
         for container in containers {
             let Some(pid) = container.pid() else { continue };
+            let hosts = hosts_to_be_pinned(container);
             let Some(health) = container.health.as_mut().filter(|health| health.is_healthy.is_none()) else { continue };
             let run = (container.id.clone(), container.run.clone());
             let mut runs = lock(&self.runs);
@@ -62,7 +69,7 @@ impl EarlyChecks {
                 Some(false) => {}
                 None => {
                     runs.insert(run.clone(), false);
-                    tokio::spawn(Arc::clone(self).check(run, pid));
+                    tokio::spawn(Arc::clone(self).check(run, pid, hosts));
                 }
             }
         }
@@ -78,11 +85,12 @@ impl EarlyChecks {
         })
     }
 
-    async fn check(self: Arc<Self>, run: Run, pid: u32) {
+    async fn check(self: Arc<Self>, run: Run, pid: u32, hosts: Option<PathBuf>) {
         let began = Instant::now();
         while let Some(config) = self.awaiting_verdict(&run).await {
             let is_due = !is_set(&config["ExposedPorts"]) || listens(pid) || began.elapsed() >= UNLISTENING_FOR;
-            if is_due && self.passes_now(&run.0, &config).await {
+            let is_pinned = hosts.as_deref().is_none_or(pins::are_written) || began.elapsed() >= UNPINNED_FOR;
+            if is_due && is_pinned && self.passes_now(&run.0, &config).await {
                 lock(&self.runs).insert(run.clone(), true);
                 self.passes.send_replace(());
                 break;
@@ -112,11 +120,22 @@ impl EarlyChecks {
     }
 
     async fn passes_now(&self, container: &str, config: &Value) -> bool {
-        let Some(command) = command(config) else { return false };
-        let nanos = config["Healthcheck"]["Timeout"].as_u64().filter(|nanos| *nanos > 0);
-        let limit = nanos.map_or(HEALTH_DEFAULT, Duration::from_nanos);
-        exec::run(&self.client, container, command, limit).await.is_ok_and(|output| output.exit_code == Some(0))
+        run_check(&self.client, container, config).await == Ok(Some(true))
     }
+}
+
+/// Runs the health check in a container's `Config`, and returns whether it passed. Returns `None` if there is no check.
+pub(super) async fn run_check(client: &Client, container: &str, config: &Value) -> Result<Option<bool>, EngineError> {
+    let Some(command) = command(config) else { return Ok(None) };
+    let nanos = config["Healthcheck"]["Timeout"].as_u64().filter(|nanos| *nanos > 0);
+    let limit = nanos.map_or(HEALTH_DEFAULT, Duration::from_nanos);
+    Ok(Some(exec::run(client, container, command, limit).await?.exit_code == Some(0)))
+}
+
+/// Returns the hosts file of a container that probably overlaps with its predecessor, which still has its name.
+fn hosts_to_be_pinned(container: &Container) -> Option<PathBuf> {
+    let lacks_name = !container.wanted_name.is_empty() && container.name != container.wanted_name;
+    (lacks_name && !container.endpoints.is_empty()).then(|| PathBuf::from(&container.hosts_path))
 }
 
 /// Returns the command that the engine runs for the health check in a container's `Config`.

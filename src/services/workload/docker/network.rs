@@ -6,12 +6,14 @@
 //! - `hosts`: adds link names to a container that is already running
 //! - `pins`: pins the names of a service while its old and new containers overlap
 //! - `proxies`: makes the project's own proxies resolve names again
+//! - `unix_sockets`: lists the Unix sockets on which a container listens
 
 mod hosts;
 mod listeners;
-mod pins;
+pub(super) mod pins;
 mod process;
 mod proxies;
+mod unix_sockets;
 
 use std::{
     collections::BTreeSet,
@@ -28,7 +30,7 @@ use std::{
 use postroad_actors::ports::{
     engine::{Container, ContainerState, EngineError, EngineFuture, Gate, ReplicaNetwork},
     links::ReplicaLinks,
-    services::Announcement,
+    services::{Announcement, UnixListener},
 };
 use postroad_cluster::id::Name;
 use postroad_host::system::net::NetworkNamespace;
@@ -178,6 +180,10 @@ impl ReplicaNetwork for ContainerNetwork {
 
     fn listening_ports(&self, container: &Container) -> BTreeSet<u16> {
         container.pid().map(process::listening_ports).unwrap_or_default()
+    }
+
+    fn unix_listeners(&self, container: &Container) -> Vec<UnixListener> {
+        container.pid().and_then(|pid| unix_sockets::listeners_of(pid).ok()).unwrap_or_default()
     }
 
     fn announce(&self, announcement: Announcement) -> EngineFuture<BTreeSet<String>> {

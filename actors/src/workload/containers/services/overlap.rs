@@ -9,6 +9,12 @@
 //! | a rollback starts | The former ones are wanted again, and their successors drain. |
 //! | another update starts | The former ones serve again, and their unproven successors drain. |
 //! | a former one exits | It is removed, and the service is down until a successor is ready. |
+//!
+//! - `listeners`: waits for a replaced server to listen again, and recovers Unix sockets that an overlap has broken
+//! - `spread`: distributes connections over the containers that get them
+
+mod listeners;
+mod spread;
 
 use std::{collections::BTreeSet, mem::take};
 
@@ -128,10 +134,13 @@ impl Services {
     }
 
     /// Whether a container's drain period is over. It is not cut short when the node's own connections have closed,
-    /// because the node cannot see connections from other services.
+    /// because the node cannot see connections from other services. A container that has taken a Unix socket from the
+    /// wanted containers would keep getting new connections, so it does not drain.
     pub(super) fn has_drained(&self, now: MonotonicTime, container: &Container) -> bool {
         let Some(overlap) = self.overlaps.get(&container.service) else { return true };
-        !self.is_draining(container) || now.duration_since(overlap.since) >= self.rules.drain
+        !self.is_draining(container)
+            || now.duration_since(overlap.since) >= self.rules.drain
+            || !self.cut_off_containers(&container.service).is_empty()
     }
 
     /// Switches a service's connections to its wanted containers, or back to its former containers.
@@ -224,13 +233,14 @@ impl Services {
         }
     }
 
-    /// Ends the overlap of each service whose containers are all of one version and have attempted their renames.
+    /// Ends the overlap of each service whose containers are all of one version, are listening, and have attempted their
+    /// renames.
     pub(super) fn end_overlaps(&mut self) {
         let mut overlaps = take(&mut self.overlaps);
         overlaps.retain(|name, overlap| {
             let awaits_name =
                 self.wanted(name).any(|container| lacks_name(container) && self.rename_at(container).is_none());
-            awaits_name || !overlap.former.is_empty() || !overlap.draining.is_empty()
+            awaits_name || self.awaits_listener(name) || !overlap.former.is_empty() || !overlap.draining.is_empty()
         });
         self.overlaps = overlaps;
     }

@@ -28,7 +28,7 @@
 //! | any | a container exits and will not restart | `Done` |
 //! | `Unstarted` | the service turns out to have finished before | `DoneEarlier` |
 
-use std::time::Duration;
+use std::{collections::BTreeMap, time::Duration};
 
 use postroad_core::time::MonotonicTime;
 
@@ -52,6 +52,23 @@ pub(super) struct ContainerRecord {
     pub(super) run: String,
     /// When to retry renaming it, because another container had its desired name at the last attempt.
     pub(super) rename_at: Option<MonotonicTime>,
+    /// Whether it listens on any port or Unix socket. This is tracked only while its service is being replaced.
+    pub(super) is_listening: bool,
+    /// Its Unix sockets by ID, which are tracked for as long.
+    pub(super) sockets: BTreeMap<u64, SocketFile>,
+    /// The run on which the workload's health check was last tried, and whether it passed. Only the containers of a
+    /// scaled service are checked individually.
+    pub(super) checked: Option<(String, bool)>,
+}
+
+/// The file through which clients reach a Unix socket.
+#[derive(Clone, Debug)]
+pub(super) struct SocketFile {
+    pub(super) path: String,
+    /// The file's inode when the socket was first seen.
+    pub(super) inode: Option<u64>,
+    /// Whether the file has been deleted or replaced.
+    pub(super) is_lost: bool,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -141,6 +158,10 @@ pub(super) struct ServiceRecord {
     pub(super) unready_since: Option<MonotonicTime>,
     /// Whether the project failed with its new containers, which then get no more connections in this version.
     pub(super) is_rejected: bool,
+    /// Whether it is a server that an update has taken down, and that is not listening again yet.
+    pub(super) awaits_listener: bool,
+    /// The number of connections that were spread over its containers.
+    pub(super) connections: usize,
 }
 
 impl ServiceRecord {

@@ -109,6 +109,9 @@ impl Services {
         if self.wanted(name).any(|container| self.life(container) == Life::Healing) {
             return Some(Holdup::Waiting(format!("the service {name} {}", ServiceReport::IS_RESTARTED)));
         }
+        if self.awaits_pins(name) {
+            return Some(Holdup::Waiting(format!("the service {name} is being started")));
+        }
         if record.progress != Progress::Unstarted || service.scale == 0 {
             return None;
         }
@@ -119,6 +122,14 @@ impl Services {
             Some(fault) => Some(Holdup::Failed(fault.clone())),
             None => Some(Holdup::Waiting(format!("the service {name} is being started"))),
         }
+    }
+
+    /// Whether a new container of an overlapping service may still resolve its own name to the old containers.
+    fn awaits_pins(&self, service: &str) -> bool {
+        let is_unpinned = |container: &Container| {
+            container.pid().is_some() && self.announced.runs.get(&container.id) != Some(&container.run)
+        };
+        self.is_served_by_formers(service) && !self.announced.pinned.is_empty() && self.wanted(service).any(is_unpinned)
     }
 
     /// The holdup of the first dependency whose own wait has failed.
@@ -157,6 +168,7 @@ impl Services {
             None if self.is_renewing() && !record.is_excused && awaits_verdict => {
                 Some(format!("the service {name} has not passed its own health check yet"))
             }
+            None if record.awaits_listener => Some(format!("the service {name} is not listening yet")),
             Some(Holdup::Failed(_)) | None => None,
         }
     }
@@ -166,8 +178,7 @@ impl Services {
         self.wanted(service).filter_map(|container| container.health.as_ref())
     }
 
-    /// Whether a container of a service other than the main service may get a request. The workload's check does not
-    /// cover it, so its own health check decides.
+    /// Whether a container may get a request, according to its own state and health check.
     pub(in super::super) fn takes_requests(&self, container: &Container) -> bool {
         let is_healthy = container.health.as_ref().is_none_or(|health| health.is_healthy == Some(true));
         let stays = self.is_former(container) || (self.is_wanted(container) && self.life(container) != Life::Healing);
@@ -292,6 +303,7 @@ impl Services {
             is_main_starting: self.is_main_starting(),
             renewal,
             may_prove,
+            replaced_server: self.replaced_server(now),
             stopped_by_hand: self.stopped_by_hand(),
             overlap: self.overlap_stage(),
             services: with_bounds.filter_map(|(service, bound)| self.report(now, service, bound)).collect(),

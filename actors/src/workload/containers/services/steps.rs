@@ -18,8 +18,8 @@ use crate::ports::{
     services::Part,
 };
 
-/// How often an overlap is polled. No event signals that a container has started listening.
-const OVERLAP_INTERVAL: Duration = Duration::from_secs(1);
+/// How often the new containers of an update are polled. No event signals that a container has started listening.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 impl Services {
     pub(in super::super) fn next_step(&self, now: MonotonicTime) -> Step {
@@ -158,7 +158,8 @@ impl Services {
         let pauses = self.service_records.values().map(|record| record.not_before);
         let renames = self.containers.iter().filter_map(|container| self.rename_at(container));
         let earliest = limits.chain(pauses).chain(renames).filter(|at| *at > now).min().unwrap_or(MonotonicTime::NEVER);
-        if self.overlaps.is_empty() { earliest } else { earliest.min(now.saturating_add(OVERLAP_INTERVAL)) }
+        let is_polling = self.has_overlaps() || self.phase == Phase::Settling;
+        if is_polling { earliest.min(now.saturating_add(POLL_INTERVAL)) } else { earliest }
     }
 
     /// When a container's current state times out.

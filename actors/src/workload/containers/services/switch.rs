@@ -22,6 +22,7 @@ use crate::ports::{
 
 impl Services {
     pub(super) fn advance_overlaps(&mut self, now: MonotonicTime) {
+        self.track_listeners(now);
         if !self.has_overlaps() {
             return;
         }
@@ -93,7 +94,7 @@ impl Services {
         Some(format!("the service {name} does not listen on port {port} as its old container does"))
     }
 
-    fn awaits_own_check(&self, service: &str) -> bool {
+    pub(super) fn awaits_own_check(&self, service: &str) -> bool {
         self.health_checks(service).any(|health| health.is_healthy.is_none())
     }
 

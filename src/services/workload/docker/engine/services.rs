@@ -25,6 +25,7 @@ use crate::workload::docker::{
     client::{Request, escaped},
     compose::services::services,
     definition::{fingerprints, setup::Setup},
+    early_checks,
     mounts::{refill, storage::Lasting, volume::Volume},
     names::lasting_label,
     project::{creation::Creation, exits, export::export, naming},
@@ -150,6 +151,13 @@ impl ProjectEngine for SystemEngine {
         let request = Request::post(format!("/containers/{}/stop?t={seconds}", escaped(&container)));
         let request = request.timeout(Duration::from_secs(seconds) + KILL_TIMEOUT);
         self.with(|shared| async move { shared.client.call(request).await.map(drop) })
+    }
+
+    fn run_health_check(&self, container: String) -> EngineFuture<bool> {
+        self.with(|shared| async move {
+            let inspected = shared.client.get(&format!("/containers/{}/json", escaped(&container))).await?;
+            Ok(early_checks::run_check(&shared.client, &container, &inspected["Config"]).await?.unwrap_or(true))
+        })
     }
 
     fn exit_cause(&self, container: Container) -> EngineFuture<ExitCause> {

@@ -14,6 +14,11 @@ use super::hosts;
 /// The comment that marks each pinned line.
 const MARK: &str = "# pinned by Postroad during an update";
 
+/// Whether a hosts file has pins.
+pub(in super::super) fn are_written(path: &Path) -> bool {
+    hosts::read(path).is_ok_and(|text| text.contains(MARK))
+}
+
 /// Replaces a container's pins with the names of the `pinned` containers that share a network with it.
 pub(super) fn write(container: &Container, pinned: &[&Container]) -> Result<(), String> {
     // A container that shares another container's network also shares its hosts file.
@@ -36,10 +41,22 @@ pub(super) fn write(container: &Container, pinned: &[&Container]) -> Result<(), 
     written.map_err(|error| failed(error.to_string()))
 }
 
+/// A container never resolves its own service to the other version, because its health check may call that name.
+fn targets<'a>(container: &'a Container, pinned: &[&'a Container]) -> Vec<&'a Container> {
+    let mut targets = pinned.to_vec();
+    if pinned.iter().all(|other| other.id != container.id) {
+        targets.retain(|other| other.service != container.service);
+        if targets.len() < pinned.len() {
+            targets.push(container);
+        }
+    }
+    targets
+}
+
 fn with_pins(text: &str, container: &Container, pinned: &[&Container]) -> String {
     let mut own: String = text.split_inclusive('\n').filter(|line| !line.trim_end().ends_with(MARK)).collect();
     let mut lines = Vec::new();
-    for other in pinned {
+    for other in targets(container, pinned) {
         for endpoint in &other.endpoints {
             if container.endpoints.iter().all(|joined| joined.network != endpoint.network) {
                 continue;
@@ -70,7 +87,18 @@ mod tests {
     fn container(name: &str, network: &str, address: &str) -> Container {
         let aliases = vec!["web".to_owned(), "db".to_owned()];
         let endpoint = Endpoint { network: network.to_owned(), addresses: vec![address.parse().unwrap()], aliases };
-        Container { name: name.to_owned(), endpoints: vec![endpoint], ..Container::default() }
+        let service = if name == "proxy" { "proxy" } else { "web" }.to_owned();
+        Container { id: name.to_owned(), name: name.to_owned(), service, endpoints: vec![endpoint], ..Container::default() }
+    }
+
+    #[test]
+    fn each_version_resolves_its_own_service_to_itself() {
+        let old = container("old", "front", "10.0.0.3");
+        let new = container("new", "front", "10.0.0.4");
+        for pinned in [&old, &new] {
+            assert_eq!(with_pins("", &old, &[pinned]), format!("10.0.0.3\tweb db old {MARK}\n"));
+            assert_eq!(with_pins("", &new, &[pinned]), format!("10.0.0.4\tweb db new {MARK}\n"));
+        }
     }
 
     #[test]

@@ -3,6 +3,7 @@
 use postroad_cluster::workload::report::OverlapStage;
 
 use super::{life::End, *};
+use crate::ports::services::UnixListener;
 
 const TRIAL: u64 = 60;
 const DRAIN: u64 = 5;
@@ -68,6 +69,14 @@ impl Bench {
 
     fn listen(&mut self, id: &str, port: u16) -> &mut Self {
         self.services.listening.entry(id.to_owned()).or_default().insert(port);
+        self
+    }
+
+    /// Reports that a container listens on a Unix socket with this ID, and which file is at its path.
+    fn bind(&mut self, id: &str, socket: u64, file: Option<u64>) -> &mut Self {
+        let container = self.containers.iter().find(|container| container.id == id).unwrap();
+        let listener = UnixListener { id: socket, path: "/sockets/app.sock".to_owned(), file };
+        self.services.note_listeners(container, false, vec![listener]);
         self
     }
 
@@ -241,4 +250,51 @@ fn a_stop_of_the_old_container_holds_the_service_and_its_crash_ends_the_overlap(
 
     let mut bench = Bench::overlapping();
     assert_eq!(bench.set_old(&exited).steps(), "pin app3 and reload, remove app, unpin");
+}
+
+#[test]
+fn a_rollback_restarts_the_old_container_only_if_the_new_one_took_its_socket_file() {
+    for (file, is_restarted) in [(10, false), (20, true)] {
+        let mut bench = Bench::switched();
+        bench.bind("app1", 1, Some(10)).bind("app3", 2, Some(20)).bind("app1", 1, Some(file));
+        bench.renew(site("app", 1));
+        let steps = bench.steps();
+        assert_eq!(steps.contains("start app"), is_restarted, "{steps}");
+        assert_eq!(bench.chosen(Choice::Front, "app"), "app1");
+    }
+}
+
+#[test]
+fn a_server_that_stops_first_is_judged_once_it_listens_or_its_time_is_up() {
+    for listens in [true, false] {
+        let mut bench = Bench::site("web");
+        bench.renew(changed(site("web", 1), &["app"]).into_iter().map(|it| Service { follows: Vec::new(), ..it }).collect());
+        assert_eq!(bench.bind("app1", 1, Some(10)).steps(), "stop app, remove app, create app, start app");
+        bench.wait(29).steps();
+        let standing = bench.services.standing(bench.now());
+        assert_eq!(standing.replaced_server.as_deref(), Some("app"));
+        assert_eq!(standing.renewal.as_deref(), Some("the service app is not listening yet"));
+
+        if listens { bench.bind("app3", 2, Some(20)) } else { bench.wait(1) }.steps();
+        let standing = bench.services.standing(bench.now());
+        assert!(standing.replaced_server.is_none() && standing.may_prove, "{standing:?}");
+        assert_eq!(bench.failure(), "");
+    }
+}
+
+#[test]
+fn connections_rotate_over_the_healthy_containers_of_a_scaled_service() {
+    let mut bench = Bench::new(vec![Service { scale: 3, ..service("web", &[]) }]);
+    bench.steps();
+    let firsts = |bench: &mut Bench| {
+        let mut firsts: Vec<String> = (0..6).map(|_| bench.services.next_targets("").remove(0)).collect();
+        firsts.sort();
+        firsts.join(" ")
+    };
+    assert_eq!(firsts(&mut bench), "web1 web1 web2 web2 web3 web3");
+    bench.check("web", false).steps();
+    assert_eq!(firsts(&mut bench), "web1 web1 web1 web2 web2 web2");
+    bench.services.note_container_check("web1", Some(false));
+    bench.services.note_container_check("web2", Some(true));
+    assert_eq!(firsts(&mut bench), "web2 web2 web2 web2 web2 web2");
 }

@@ -1,0 +1,139 @@
+//! Tracks what the containers of a service listen on while an update replaces them.
+//!
+//! A server behind the main service is down from the stop of its old container until its new container listens. The
+//! errors in that time say nothing about the new version, so the update is judged only afterward.
+//!
+//! Overlapping containers may bind a Unix socket to the same path in a shared volume. Each replaces the other's file when
+//! it starts, and may delete the file when it stops. Only a new `bind` restores the file, so the container that stays is
+//! restarted.
+
+use std::{collections::BTreeMap, time::Duration};
+
+use postroad_core::time::MonotonicTime;
+
+use super::super::{
+    Services, may_run,
+    records::{Life, SocketFile},
+};
+use crate::ports::{
+    engine::Container,
+    services::{Service, UnixListener},
+};
+
+/// How long a replaced server has to start listening, unless the operator has set a start period. It is not a fault if
+/// the server never does, because its new version may have no listener.
+const LISTENS_WITHIN: Duration = Duration::from_secs(30);
+
+impl Services {
+    /// Whether [`Self::note_listeners`] must be called for the containers of a service.
+    pub(in super::super::super) fn tracks_listeners(&self, service: &str) -> bool {
+        self.overlaps.contains_key(service) || self.is_outgoing(service) || self.awaits_listener(service)
+    }
+
+    pub(in super::super::super) fn note_listeners(
+        &mut self,
+        container: &Container,
+        has_port: bool,
+        listeners: Vec<UnixListener>,
+    ) {
+        let is_listening = has_port || !listeners.is_empty();
+        let known = self.container_records.get(&container.id).map(|record| &record.sockets);
+        let mut sockets = BTreeMap::new();
+        for UnixListener { id, path, file } in listeners {
+            let inode = known.and_then(|known| known.get(&id)).map_or(file, |socket| socket.inode);
+            // A file that was never seen may have been deleted by its own program, or by the other version.
+            if inode.is_some() || self.has_socket_at(&container.service, &path) {
+                sockets.insert(id, SocketFile { path, inode, is_lost: file.is_none() || file != inode });
+            }
+        }
+        let Some(record) = self.container_records.get_mut(&container.id) else { return };
+        record.is_listening = is_listening;
+        // A stopped container keeps its paths, because it may have deleted a file that another container just created.
+        if container.pid().is_some() {
+            record.sockets = sockets;
+        }
+    }
+
+    fn sockets(&self, container: &Container) -> impl Iterator<Item = &SocketFile> {
+        self.container_records.get(&container.id).into_iter().flat_map(|record| record.sockets.values())
+    }
+
+    fn has_socket_at(&self, service: &str, path: &str) -> bool {
+        let own = self.containers.iter().filter(|container| container.service == service);
+        own.flat_map(|container| self.sockets(container)).any(|socket| socket.path == path)
+    }
+
+    fn is_listening(&self, container: &Container) -> bool {
+        self.container_records.get(&container.id).is_some_and(|record| record.is_listening)
+    }
+
+    /// The IDs of a service's wanted containers that listen on a path which no longer leads to any of them.
+    pub(super) fn cut_off_containers(&self, service: &str) -> Vec<String> {
+        let running = || self.wanted(service).filter(|container| matches!(self.life(container), Life::Running(_)));
+        let is_reachable = |path: &str| {
+            running().flat_map(|container| self.sockets(container)).any(|socket| socket.path == path && !socket.is_lost)
+        };
+        let cut_off = running().filter(|container| self.sockets(container).any(|socket| !is_reachable(&socket.path)));
+        cut_off.map(|container| container.id.clone()).collect()
+    }
+
+    pub(in super::super) fn awaits_listener(&self, service: &str) -> bool {
+        self.service_records.get(service).is_some_and(|record| record.awaits_listener)
+    }
+
+    pub(in super::super) fn track_listeners(&mut self, now: MonotonicTime) {
+        let is_updating = self.is_renewing() || self.has_overlaps();
+        for service in self.all.clone() {
+            let name = &service.name;
+            let loses_server = is_updating && self.outgoing_servers(&service).next().is_some();
+            let is_down = self.restart_cut_off(name) || self.awaits_listener(name) || loses_server;
+            self.service_record(name).awaits_listener = is_down && self.may_still_come_up(now, &service);
+        }
+    }
+
+    /// Restarts the containers that have lost a socket file, once the other version can no longer delete the file again.
+    /// Returns whether there were any.
+    fn restart_cut_off(&mut self, service: &str) -> bool {
+        let is_other_version =
+            |container: &Container| container.service == service && may_run(container) && !self.is_wanted(container);
+        if !self.overlaps.contains_key(service) || self.containers.iter().any(is_other_version) {
+            return false;
+        }
+        let cut_off = self.cut_off_containers(service);
+        for id in &cut_off {
+            self.container_records.entry(id.clone()).or_default().life = Life::Healing;
+            self.news.has_main_ended |= self.is_main(service);
+        }
+        !cut_off.is_empty()
+    }
+
+    /// The containers of a server behind the main service that must stop, unless older containers serve in their place.
+    fn outgoing_servers<'a>(&'a self, service: &'a Service) -> impl Iterator<Item = &'a Container> {
+        let name = &service.name;
+        let is_backend = self.main.is_some() && !self.is_main(name) && !service.is_one_off && !self.has_formers(name);
+        self.containers.iter().filter(move |container| {
+            is_backend && container.service == *name && self.is_in_the_way(container) && self.is_listening(container)
+        })
+    }
+
+    /// Whether a service is not listening yet, and has neither failed nor run out of time.
+    fn may_still_come_up(&self, now: MonotonicTime, service: &Service) -> bool {
+        let name = &service.name;
+        let limit = self.timing.start_period.unwrap_or(LISTENS_WITHIN);
+        let is_over = |container: &Container| {
+            let Life::Running(uptime) = self.life(container) else { return false };
+            (self.is_listening(container) && !self.awaits_own_check(name)) || now.duration_since(uptime.since) >= limit
+        };
+        let is_done = self.service_records.get(name).is_some_and(|record| record.progress.is_done());
+        service.scale > 0 && !is_done && self.trouble(service).is_none() && !self.wanted(name).any(is_over)
+    }
+
+    /// A service whose old server is being stopped, or whose new server is not listening yet.
+    pub(in super::super) fn replaced_server(&self, now: MonotonicTime) -> Option<String> {
+        let is_replaced = |service: &&Service| {
+            self.awaits_listener(&service.name)
+                || self.outgoing_servers(service).any(|container| self.has_drained(now, container))
+        };
+        self.all.iter().find(is_replaced).map(|service| service.name.clone())
+    }
+}
