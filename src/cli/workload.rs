@@ -113,7 +113,8 @@ enum Verb {
         /// unreliable, or --url enables ACME
         #[arg(long)]
         yes: bool,
-        /// Only show the plan and the result of a check. Cannot be used with --image, --compose or --mount
+        /// Only show the plan and the result of a check. Hosts may pull images for this. Cannot be used with --build
+        /// or --push
         #[arg(long)]
         dry_run: bool,
         #[command(flatten)]
@@ -379,7 +380,7 @@ impl Command {
             Verb::Adopt { workload, which, flags, yes, detach } => {
                 adopt::adopt(context, workload, which, &flags.flags(), *yes, *detach)
             }
-            Verb::Set { workload, flags, dry_run: true, .. } => dry_run::set(context, workload, &flags.flags()),
+            Verb::Set { workload, flags, yes, dry_run: true, .. } => dry_run::set(context, workload, &flags.flags(), *yes),
             Verb::Set { workload, flags, yes, following, dry_run: false } => {
                 change::set(context, workload, &flags.flags(), *yes, following)
             }

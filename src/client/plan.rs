@@ -8,7 +8,7 @@
 //! |---|---|
 //! | Read the current state | [`present`] |
 //! | Merge a workload's flags and pin its images | [`draft`], [`images`], [`mounts`], [`jobs`], [`failover`] |
-//! | Describe an update to a Compose project | [`update`], `gaps` |
+//! | Describe what a change restarts or moves | [`update`], `effects`, `gaps` |
 //! | Plan and execute | This module |
 //! | Wait for the result | [`rollout`], [`data`], `restore`, `backups`, [`wait`], [`goal`], [`outcome`] |
 
@@ -17,6 +17,7 @@ pub mod backups;
 #[doc(hidden)]
 pub mod data;
 pub mod draft;
+mod effects;
 pub mod failover;
 mod gaps;
 pub mod goal;

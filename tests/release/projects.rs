@@ -5,6 +5,7 @@ mod files_and_ports;
 mod life;
 mod like_compose;
 mod overlaps;
+mod plans;
 mod real_programs;
 mod visitors;
 mod wordpress;

@@ -29,6 +29,7 @@ use super::{
     claimant::ClaimantHandler,
     data::CustodianHandler,
     placement::{self, PlacementHandler},
+    replicas::RunningReplica,
     spares::{self, SpareVoterHandler},
     voter::{self, VoterHandler},
 };
@@ -82,6 +83,8 @@ impl Workloads {
             if !view.placements.contains_key(&workload) {
                 if self.pass_to_lease(view, &workload) {
                     self.remove(PLACEMENTS, &workload);
+                    // A lease covers one replica, and a deployment's old slot may still be draining.
+                    self.abandon(&workload, self.replicas.former(&workload).into_iter().collect());
                 } else {
                     self.vacate(&workload);
                 }
@@ -92,7 +95,7 @@ impl Workloads {
             let registry = &self.node.registry;
             if addresses::claimant(registry, &workload).is_none() && addresses::placement(registry, &workload).is_none()
             {
-                self.abandon(&workload);
+                self.abandon(&workload, self.replicas.both(&workload));
             }
         }
         if self.has_skipped.swap(false, Ordering::Relaxed) {
@@ -130,9 +133,9 @@ impl Workloads {
         !self.has_skipped.swap(false, Ordering::Relaxed)
     }
 
-    /// Stops the replicas of a workload that has no actor here, and records their end in place of that actor.
-    fn abandon(self: &Arc<Self>, workload: &Name) {
-        for replica in self.replicas.both(workload).into_iter().filter(|replica| !replica.is_abandoned) {
+    /// Stops replicas that no actor here is responsible for, and records their end in place of that actor.
+    fn abandon(self: &Arc<Self>, workload: &Name, replicas: Vec<RunningReplica>) {
+        for replica in replicas.into_iter().filter(|replica| !replica.is_abandoned) {
             self.replicas.update(workload, replica.epoch, |replica| replica.is_abandoned = true);
             self.replicas.stop(workload, &replica, Order::Stop);
             let workloads = Arc::clone(self);

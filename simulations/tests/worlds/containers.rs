@@ -37,6 +37,7 @@ mod before_rollout;
 mod image_backups;
 mod life;
 mod overlaps;
+mod policies;
 mod reloads;
 mod services;
 mod stops;

@@ -1,7 +1,7 @@
 //! The subcommands that change a workload's definition: `add`, `set`, `apply` and `rollback`. Each runs a one-step
 //! plan.
 
-use std::path::Path;
+use std::{path::Path, time::Instant};
 
 use postroad_api::{Failure, Output, types::Workload};
 use postroad_client::{
@@ -9,7 +9,7 @@ use postroad_client::{
     options::workload::{Flags, addresses, changes::changes, data::has_standby, undo},
     plan::{
         Present, Step, Wanted, carry_out, data::owner, draft::Draft, goal::Goal, outcome::Outcome, plan, present,
-        rollout::Subject,
+        rollout::Subject, update::Update,
     },
 };
 use postroad_cluster::{id::Name, workload::ingress::HttpAddresses};
@@ -121,9 +121,11 @@ pub(super) fn set(
     let is_deploy = flags.has("run") || flags.has_source() || draft.spec == before.spec;
     let mut update = images::resolve(context, &mut draft, flags, Some(&before), yes)?;
     update.add_gaps(&context.client()?, &draft, &before)?;
-    if !update.differences.is_empty() || !update.gaps.is_empty() {
+    if update.has_changes() {
         let lines = format!("workload {name} changes:{}", update.lines());
         ProgressOutput::new(context.style, context.global.json).line(lines);
+    } else {
+        print_kept_images(context, &update);
     }
     // Only ask interactively, because scripts have always been allowed to omit a file.
     if update.warning.is_some() && passphrase::is_interactive() {
@@ -147,6 +149,13 @@ pub(super) fn set(
     }
     let subject = if is_deploy { Subject::deploy } else { Subject::change };
     set_draft(context, &before, draft, following, subject, Undo::Printed)
+}
+
+/// Lists the kept images of a command that prints no plan.
+fn print_kept_images(context: &Context, update: &Update) {
+    for line in &update.kept {
+        ProgressOutput::new(context.style, context.global.json).line(line);
+    }
 }
 
 /// Changes a workload and waits until the change has taken effect.
@@ -174,13 +183,21 @@ fn await_change(
 ) -> Result<Output, Failure> {
     let name = &before.name;
     let accepted: Workload = read(&answer)?;
+    let began = Instant::now();
     let followed = match accepted.entry {
         Some(entry) => Follower::new(context, following).follow(answer.clone(), subject(entry))?,
         None => None,
     };
     let wanted_status = before.status.as_ref().filter(|status| status.is_wanted());
     let mut output = match (followed, Goal::without_rollout(&before.spec, &draft.spec, &accepted)) {
-        (Some(output), _) => output,
+        (Some(output), _) => match Goal::of_placement(&before.spec, &draft.spec, &accepted) {
+            Some(goal) if output.data["outcome"] == Outcome::Done.as_str() && !following.detach => {
+                let spent = u32::try_from(began.elapsed().as_secs()).unwrap_or(u32::MAX);
+                let left = following.timeout.map(|seconds| seconds.saturating_sub(spent).max(1));
+                after_placement(output, waited(wait(context, name, None, goal, left)?))
+            }
+            _ => output,
+        },
         (None, _) if following.detach => at_once(answer, Outcome::Detached)?,
         (None, None) => at_once(answer, Outcome::Done)?,
         (None, Some(_)) if wanted_status.is_none() => at_once(answer, Outcome::Deferred)?,
@@ -206,6 +223,16 @@ fn await_change(
     Ok(output.warn(draft.warnings))
 }
 
+/// Combines the result of a finished rollout with the wait for the same command's change of nodes, replicas or mode,
+/// which may take longer.
+fn after_placement(mut rollout: Output, mut placed: Output) -> Output {
+    if placed.exit.is_some() {
+        return placed.warn(rollout.warnings);
+    }
+    rollout.data["status"] = placed.data["status"].take();
+    rollout
+}
+
 pub(super) fn apply(
     context: &Context,
     path: &Path,
@@ -228,6 +255,7 @@ pub(super) fn apply(
     }
     let steps = plan(Wanted::DeclaredWorkload(&draft), &before.clone().map(Present::from).unwrap_or_default())?;
     let Some((spec, is_redefined)) = steps.iter().find_map(Step::workload) else {
+        print_kept_images(context, &update);
         return Ok(draft.done.add_to(nothing_to_change(context, page, following)?).warn(draft.warnings));
     };
     let what = format!("workload {name} {}", if before.is_some() { "changes" } else { "is added" });

@@ -6,6 +6,7 @@
 use postroad_api::{
     Failure, Output, endpoint,
     format::plural,
+    status::workload::WorkloadStatus,
     types::{
         EnginePage, Workload, WorkloadSet, WorkloadSpec,
         hosts::{Host, HostPage},
@@ -15,11 +16,11 @@ use postroad_client::{
     Client,
     answer::{read, with_exact_spec},
     options::workload::{Flags, addresses, changes::changes},
-    plan::{data, draft::Draft, goal::Goal, hosts, jobs, present},
+    plan::{data, draft::Draft, hosts, jobs, present, update::Update},
 };
 use postroad_cluster::{
     id::Name,
-    printable::{printable, some},
+    printable::printable,
     workload::{WorkloadKind, limits::VOTERS_MIN},
 };
 use serde_json::json;
@@ -28,24 +29,27 @@ use super::{
     check::{self, Report, finding},
     data::measure::Subject,
     examination::examine,
-    images,
+    images, mounts,
 };
-use crate::cli::Context;
+use crate::cli::{Context, passphrase};
 
-/// Flags that cannot be evaluated without pulling, building or pushing images, or creating mount sources.
-const NEED_HOSTS: [&str; 5] = ["image", "compose", "build", "push", "mount"];
+/// Flags that cannot be evaluated without building images or sending them to the hosts.
+const SEND_IMAGES: [&str; 2] = ["build", "push"];
 
-pub(super) fn set(context: &Context, name: &Name, flags: &Flags) -> Result<Output, Failure> {
-    if let Some(flag) = NEED_HOSTS.into_iter().find(|flag| flags.has(flag)) {
-        let message = format!("--dry-run cannot try --{flag}, which changes images or files on the hosts");
+pub(super) fn set(context: &Context, name: &Name, flags: &Flags, yes: bool) -> Result<Output, Failure> {
+    if let Some(flag) = SEND_IMAGES.into_iter().find(|flag| flags.has(flag)) {
+        let message = format!("--dry-run cannot try --{flag}, which sends images to the hosts");
         return Err(Failure::usage(message).hint(format!("Leave --{flag} out to try the other flags")));
     }
     let client = context.client()?;
     let (before, _) = present::workload_to_change(&client, name)?;
     let mut draft = Draft::changed(&before, flags)?;
-    draft.is_preview = true;
-    let mut update = images::resolve(context, &mut draft, flags, Some(&before), true)?;
-    let body = WorkloadSet { spec: draft.spec.clone(), changed: before.changed, definition_base64: None };
+    // The draft is resolved exactly as for the real change. A dry run never prompts, and assumes that a user at a
+    // terminal would agree.
+    let mut update = images::resolve(context, &mut draft, flags, Some(&before), yes || passphrase::is_interactive())?;
+    let storage = check_storage(context, &mut draft)?;
+    let definition_base64 = draft.definition_base64.clone();
+    let body = WorkloadSet { spec: draft.spec.clone(), changed: before.changed, definition_base64 };
     let answer = client.send(endpoint::WORKLOAD_REHEARSE.with(name, &body))?;
     let mut warnings = answer.warnings.clone();
     let after: Workload = read(&with_exact_spec(answer))?;
@@ -57,8 +61,13 @@ pub(super) fn set(context: &Context, name: &Name, flags: &Flags) -> Result<Outpu
         update.add_gaps(&client, &draft, &before)?;
         let changed = changes(Some(&before.spec), &after.spec, false);
         plan.extend(changed.lines().map(|line| line.trim().to_owned()));
-        plan.extend(effects(&before, &after));
-        plan.extend(update.gaps);
+        let general = general_effect(&before, &after, &update);
+        let effects = std::mem::take(&mut update.effects);
+        let gaps = std::mem::take(&mut update.gaps);
+        plan.extend(update.lines().lines().skip(1).map(|line| line.trim().to_owned()));
+        plan.extend(storage.into_iter().chain(general).chain(effects).chain(gaps));
+    } else {
+        plan.extend(update.kept);
     }
     warnings.append(&mut draft.warnings);
     if !flags.has("url") {
@@ -77,46 +86,32 @@ pub(super) fn set(context: &Context, name: &Name, flags: &Flags) -> Result<Outpu
     Ok(Output::new(json!({ "workload": name, "plan": plan, "check": report }), lines.join("\n")).warn(warnings))
 }
 
-/// Describes how a change would affect the replicas.
-fn effects(before: &Workload, after: &Workload) -> Vec<String> {
-    let Some(status) = before.status.as_ref().filter(|status| status.is_wanted()) else {
-        return vec!["it is stopped, so the change takes effect at its next start".to_owned()];
+/// Fails if the node could not provide the draft's mounts or ports. Returns a line for each change to its files.
+fn check_storage(context: &Context, draft: &mut Draft) -> Result<Vec<String>, Failure> {
+    let settled = &draft.mounts;
+    mounts::ports::require_free(&context.client()?, &draft.name, settled)?;
+    let moved = settled.changed.iter().map(|change| format!("! {change}; the old data stays, and is not copied"));
+    let refilled = settled.refills.iter().map(|refill| format!("~ the changed files are deployed to {}", refill.source));
+    let lines = moved.chain(refilled).collect();
+    draft.is_preview = true;
+    mounts::provide(context, draft, true)?;
+    Ok(lines)
+}
+
+/// Describes what the update's own lines leave unsaid: that nothing happens to the replicas, or that a project has a
+/// rollout.
+fn general_effect(before: &Workload, after: &Workload, update: &Update) -> Option<String> {
+    let is_rollout = after.rollouts.last().is_some_and(|rollout| Some(rollout.id) == after.entry);
+    let line = if !before.status.as_ref().is_some_and(WorkloadStatus::is_wanted) {
+        "it is stopped, so the change takes effect at its next start"
+    } else if is_rollout && WorkloadKind::new(after.spec.kind()).has_services() {
+        "a rollout begins: only the listed services restart, and a revision that fails is rolled back"
+    } else if !is_rollout && update.effects.is_empty() {
+        "no rollout begins, and no replica has to move"
+    } else {
+        return None;
     };
-    let spec = &after.spec;
-    let is_strict = spec.policy.mode().needs_lease();
-    let mut effects = Vec::new();
-    if after.rollouts.last().is_some_and(|rollout| Some(rollout.id) == after.entry) {
-        effects
-            .push("a rollout begins: its replicas are replaced, and a revision that fails is rolled back".to_owned());
-    } else if Goal::without_rollout(&before.spec, spec, after) == Some(Goal::Replaced) {
-        effects.push("its replicas restart".to_owned());
-    }
-    // Downtime in a project is reported per service instead.
-    if !effects.is_empty() && is_strict && !WorkloadKind::new(spec.kind()).has_services() {
-        effects.push("it is down between the stop of the old replica and the start of the new one".to_owned());
-    }
-    let running: Vec<&String> = status.replicas.iter().map(|replica| &replica.node).collect();
-    let mut leaving = running.clone();
-    leaving.retain(|node| !spec.on.is_empty() && !spec.on.contains(node));
-    if !leaving.is_empty() {
-        let gap = if is_strict { ", and is down between its stop and its start" } else { "" };
-        effects.push(format!("it moves off {}{gap}", some(leaving)));
-    } else if let Some(seconds) = spec.policy.failback_delay_seconds
-        && let Some(first) = spec.on.first()
-        && !running.contains(&first)
-    {
-        effects.push(format!("it moves to {first} once that has been healthy for {seconds} s"));
-    }
-    let present = before.spec.policy.replicas;
-    let wanted = spec.policy.replicas;
-    if wanted != present {
-        let verb = if wanted > present { "starts" } else { "stops" };
-        effects.push(format!("it {verb} {}", plural(wanted.abs_diff(present).into(), "replica")));
-    }
-    if effects.is_empty() {
-        effects.push("no rollout begins, and no replica has to move".to_owned());
-    }
-    effects
+    Some(line.to_owned())
 }
 
 /// Returns whether the current status's candidate nodes and failure forecast still apply after the change.
@@ -129,6 +124,7 @@ fn keeps_status(before: &WorkloadSpec, after: &WorkloadSpec) -> bool {
         && before.policy.replace_after_seconds == after.policy.replace_after_seconds
         && before.program.limits == after.program.limits
         && before.data == after.data
+        && data::has_data(before) == data::has_data(after)
         && before.from == after.from
 }
 
@@ -222,22 +218,6 @@ mod tests {
         let spec = Draft::changed(&before, &flags).unwrap().spec;
         let after = Workload { spec, status: None, ..before.clone() };
         (before, after)
-    }
-
-    #[test]
-    fn the_plan_says_what_the_replicas_would_notice() {
-        for (flags, expected) in [
-            ("--on any --on b --on a", "no rollout begins, and no replica has to move"),
-            ("--on any", "no rollout begins, and no replica has to move"),
-            ("--on any --on b", "it moves off a, and is down between its stop and its start"),
-            ("--on any --on b --mode available", "it moves off a"),
-            ("--on any --on b --on a --failback 60", "it moves to b once that has been healthy for 60 s"),
-            ("--on any --replicas 3", "it starts 2 replicas"),
-            ("--env A=b --mode available", "its replicas restart"),
-        ] {
-            let (before, after) = changed(flags);
-            assert_eq!(effects(&before, &after), [expected], "{flags}");
-        }
     }
 
     #[test]

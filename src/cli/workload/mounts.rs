@@ -2,12 +2,12 @@
 //! volumes that images declare, and creating mount sources before the workload refers to them.
 
 mod afar;
+mod image_volumes;
 mod labels;
 pub(super) mod ports;
 mod refill;
 
 use std::{
-    collections::BTreeMap,
     io::{self, BufWriter, Write},
     path::Path,
 };
@@ -17,7 +17,7 @@ use postroad_api::{
     Failure,
     types::{
         Description, Task, Workload,
-        storage::{Mounted, SourceState, StorageTask, Writer},
+        storage::{SourceState, StorageTask, Writer},
     },
 };
 use postroad_client::{
@@ -137,7 +137,7 @@ pub(super) fn settle(
     // Only a preview can have no images.
     let has_new_images = !spec.images.is_empty() && (described.is_some() || spec.images != earlier.images);
     let (image_volumes, mut too_old) = if has_new_images {
-        volumes_of_images(&client, &spec, described.is_none().then_some(&earlier), &mut mounted)?
+        image_volumes::find(&client, &spec, &earlier, described.is_none(), &mut mounted)?
     } else {
         Default::default()
     };
@@ -247,41 +247,6 @@ fn home(draft: &Draft, before: Option<&Workload>, has_data: bool) -> Option<Stri
     owner.or(on.first()).filter(|_| has_data || on.len() == 1).cloned()
 }
 
-/// The paths that the image of each service declares as volumes.
-type ImageVolumes = BTreeMap<String, Vec<String>>;
-
-/// Returns the volumes that the images of `spec` declare, or the error from a cluster that is too old to report them.
-/// `kept` is the current container spec if its definition is unchanged.
-fn volumes_of_images(
-    client: &Client,
-    spec: &ContainerSpec,
-    kept: Option<&ContainerSpec>,
-    mounted: &mut Mounted,
-) -> Result<(ImageVolumes, Option<Failure>), Failure> {
-    let host = jobs::engines(client)?.hosts.into_iter().find(|host| Some(host.id) == spec.pinned_on);
-    let host = host.ok_or_else(|| {
-        Failure::failed("ENGINE_FAILED", "the host of the images is gone").hint("Run the command again")
-    })?;
-    let of = |images: &BTreeMap<String, PinnedImage>| -> Result<ImageVolumes, Failure> {
-        ask(client, &host.node, StorageTask::ImageVolumes { images: images.clone() })
-    };
-    let found = match of(&spec.images) {
-        Ok(found) => found,
-        // Containers without mounts still work on such a cluster.
-        Err(failure) if jobs::is_too_old(&failure) => return Ok((BTreeMap::new(), Some(failure))),
-        Err(failure) => return Err(failure),
-    };
-    // If the previous image declared a volume that got no mount, the kept definition covers its path with a tmpfs.
-    if let Some(kept) =
-        kept.filter(|kept| kept.definition.is_some() && found.values().any(|volumes| !volumes.is_empty()))
-    {
-        for (service, paths) in of(&kept.images)? {
-            mounted.covered.extend(paths.into_iter().map(|path| (service.clone(), path)));
-        }
-    }
-    Ok((found, None))
-}
-
 /// Rejects containers that cannot run on the draft's nodes. The cluster would too, but only after the mount sources had
 /// been created.
 pub(super) fn check_anchor(draft: &Draft, containers: &ContainerSpec) -> Result<(), Failure> {
@@ -332,7 +297,7 @@ pub(super) fn provide(context: &Context, draft: &mut Draft, yes: bool) -> Result
     for new in required.into_iter().chain(others) {
         draft.warnings.extend(provider.provide(new)?.map(|note| printable(&note).into_owned()));
     }
-    for refill in &settled.refills {
+    for refill in settled.refills.iter().filter(|_| !draft.is_preview) {
         provider.progress.line(printable(&format!("deploying the changed files to {} on {node}", refill.source)));
         provider.ask::<()>(refill::task(&draft.name, refill))?;
     }

@@ -90,10 +90,10 @@ pub(super) struct Push<'a> {
 
 impl<'a> Push<'a> {
     /// Exports the workload's images from the local engine, if the flags request it. Missing images are left for the
-    /// hosts to pull, unless they were supposed to be built here.
+    /// hosts to pull, unless they were supposed to be built here. Records in the draft which images were built here.
     pub(super) fn prepare(
         context: &'a Context,
-        draft: &Draft,
+        draft: &mut Draft,
         flags: &Flags,
         project: Option<&Description>,
         built: &BTreeSet<String>,
@@ -117,7 +117,12 @@ impl<'a> Push<'a> {
                 exported.is_from_registry && !platforms.iter().any(|host| exported.image.fits(host))
             };
             match local::export(reference, &platforms)? {
-                Some(exported) if own.contains(reference) || !is_foreign(&exported) => push.exported.push(exported),
+                Some(exported) if own.contains(reference) || !is_foreign(&exported) => {
+                    if own.contains(reference) || !exported.is_from_registry {
+                        draft.built_images.insert((*reference).to_owned());
+                    }
+                    push.exported.push(exported);
+                }
                 None if own.contains(reference) => return Err(missing(reference)),
                 _ => {
                     push.say(&format!("{reference} is not on this machine for the hosts' platform, so a host pins it"));

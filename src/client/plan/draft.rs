@@ -1,5 +1,7 @@
 //! Builds a workload's desired spec (the draft) by merging flags or a file with the current spec.
 
+use std::collections::BTreeSet;
+
 use postroad_api::{
     Failure, Output,
     types::{Description, Workload, WorkloadSpec},
@@ -31,6 +33,12 @@ pub struct Draft {
     /// The resolved mounts, and what must be prepared for them before the draft is sent.
     #[doc(hidden)]
     pub mounts: Settled,
+    /// The references of the images that were built on this machine and are pushed.
+    #[doc(hidden)]
+    pub built_images: BTreeSet<String>,
+    /// The services that keep their current images, although their tags may have moved.
+    #[doc(hidden)]
+    pub kept_images: BTreeSet<String>,
     /// Whether the draft comes from a file.
     #[doc(hidden)]
     pub is_declared: bool,
@@ -69,6 +77,8 @@ impl Draft {
             warnings: Vec::new(),
             described: None,
             mounts: Settled::default(),
+            built_images: BTreeSet::new(),
+            kept_images: BTreeSet::new(),
             is_declared: false,
             is_preview: false,
             done: Done::default(),

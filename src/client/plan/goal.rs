@@ -15,6 +15,8 @@ pub enum Goal<'a> {
     Added,
     /// It is running, and the replicas that are no longer needed have stopped.
     Moved,
+    /// Like `Moved`, and no surplus replica or replica outside these nodes is left. An empty list allows every node.
+    Placed(&'a [String]),
     /// Like `Moved`, and only the replica on this node is serving.
     ServedOnlyBy(&'a str),
     /// It is running, with replicas only on this node.
@@ -44,15 +46,20 @@ impl<'a> Goal<'a> {
 
     /// The goal for a change that started no rollout, or `None` if it affects no replica. Format level 1 has no
     /// rollouts, so such a change may also replace the program.
-    pub fn without_rollout(before: &WorkloadSpec, sent: &WorkloadSpec, answer: &Workload) -> Option<Self> {
+    pub fn without_rollout(before: &WorkloadSpec, sent: &WorkloadSpec, answer: &'a Workload) -> Option<Self> {
         let runs_another = sent.program != before.program || sent.health != before.health;
         if runs_another && answer.rollouts.is_empty() {
             return Some(Self::Replaced);
         }
+        Self::of_placement(before, sent, answer)
+    }
+
+    /// The goal for a change of the nodes, the number of replicas or the mode, or `None` if these stay the same.
+    pub fn of_placement(before: &WorkloadSpec, sent: &WorkloadSpec, answer: &'a Workload) -> Option<Self> {
         let is_placed_alike = sent.on == before.on
             && sent.policy.replicas == before.policy.replicas
             && sent.policy.mode() == before.policy.mode();
-        (!is_placed_alike).then_some(Self::Moved)
+        (!is_placed_alike).then_some(Self::Placed(&answer.spec.on))
     }
 
     /// Whether the workload has reached the goal. `before` is its status before the change.
@@ -65,6 +72,11 @@ impl<'a> Goal<'a> {
                 runs && status.original.as_ref().is_none_or(|original| original.state == AdoptionState::Adopted)
             }
             Self::Moved => runs && !replicas.any(ReplicaStatus::is_stopping),
+            Self::Placed(nodes) => {
+                Self::Moved.is_reached(before, status)
+                    && status.replicas.len() <= status.wanted as usize
+                    && replicas.all(|replica| nodes.is_empty() || nodes.contains(&replica.node))
+            }
             Self::ServedOnlyBy(node) => Self::Moved.is_reached(before, status) && !serves_elsewhere(status, node),
             Self::On(node) => runs && replicas.all(|replica| replica.node == node),
             Self::Off(node) => {

@@ -1,5 +1,8 @@
 //! Resolves `--image` and `--compose` into images pinned by digest and a container definition (AV-5).
 
+mod kept;
+mod source;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use data_encoding::BASE64;
@@ -18,9 +21,12 @@ use postroad_cluster::{
 use postroad_core::collect::{self, Collect as _};
 use serde_json::json;
 
+pub use self::kept::is_meant;
+use self::source::source;
 use super::{
     draft::Draft,
     jobs::{self, Hosts},
+    update,
 };
 use crate::{Client, options::workload::Flags};
 
@@ -54,7 +60,7 @@ pub struct Supply<'a> {
 impl Draft {
     /// Pins the image from the flags, or the images of a `project` that was passed to [`Draft::define`]. `before` holds
     /// the workload's current containers. Pushed images in `supply` take precedence over images on hosts and in
-    /// registries.
+    /// registries. An unchanged service with data may keep its current image; see `kept`.
     pub fn resolve_images(
         &mut self,
         client: &Client,
@@ -66,13 +72,17 @@ impl Draft {
     ) -> Result<(), Failure> {
         // Files can change for reasons other than a new image, whereas --image always asks for a new image.
         let earlier = if project.is_some() || self.is_declared { before } else { None };
-        let pulls = project.as_ref().map(|project| project.pulls.clone()).unwrap_or_default();
+        let mut pulls = project.as_ref().map(|project| project.pulls.clone()).unwrap_or_default();
         let mut pinned = BTreeMap::new();
-        let images = if let Some(reference) = flags.image()
+        let has_files = flags.image().is_none() && project.is_some();
+        let mut images = if let Some(reference) = flags.image()
             && self.spec.kind() == Some(ContainerKind::Compose)
         {
             pinned = before.map(|before| before.images.clone()).unwrap_or_default();
-            other_versions(reference, &pinned)?
+            let images = other_versions(reference, &pinned)?;
+            let always_pulled = update::compare(client, &self.name, String::new())?.origin.always_pulled;
+            pulls.extend(always_pulled.into_iter().flatten().map(|service| (service, true)));
+            images
         } else if let Some(reference) = flags.image() {
             collect::map([(ONLY_SERVICE.to_owned(), UsedImage { reference: reference.to_owned(), id: None })])
         } else if let Some(project) = project {
@@ -89,11 +99,17 @@ impl Draft {
         };
         if let Some(before) = before {
             self.keep_definition(client, before)?;
+            if has_files {
+                pinned = kept::find(client, self, before, &images, &pulls)?;
+                images.retain(|service, _| !pinned.contains_key(service));
+                self.kept_images = pinned.keys().cloned().collect_set();
+            }
         }
         let mut hosts = Hosts::choose(&jobs::engines(client)?, flags.host(), &self.spec.on)?;
-        let pushed = supply.pushed.as_ref().map_or(&[][..], |(images, _)| images);
+        let (mut pushed, send) = supply.pushed.map(|(images, send)| (images, Some(send))).unwrap_or_default();
+        pushed.retain(|pushed| images.values().any(|image| image.reference == pushed.reference));
         let mut known = pushed.iter().map(|image| (image.reference.clone(), image.clone())).collect_map();
-        leave_out_unfit(&mut hosts, pushed)?;
+        leave_out_unfit(&mut hosts, &pushed)?;
         // If an image is pulled or pushed anyway, it does not matter what the hosts have under its name.
         let mut held = images.clone();
         held.retain(|service, image| pulls.get(service) != Some(&true) && !known.contains_key(&image.reference));
@@ -121,15 +137,22 @@ impl Draft {
             pinned.insert(service.clone(), known[&image.reference].clone());
         }
         // The containerd store leaves a pulled image incomplete if one of its layers was pushed first, so push last.
-        if let Some((images, send)) = supply.pushed {
-            for image in &images {
+        if let Some(send) = send {
+            for image in &pushed {
                 self.warnings.extend(push(image, &host, &hosts.usable, send)?);
             }
+        }
+        if let (Some(reference), Some(before)) = (flags.image(), before)
+            && self.spec.kind() == Some(ContainerKind::Compose)
+            && held.len() == images.len()
+            && before.images == pinned
+        {
+            self.warnings.extend(stale_tag(client, &host, reference, &known[reference])?);
         }
         let containers = self.spec.containers.get_or_insert_default();
         containers.images = pinned;
         containers.pinned_on = Some(host.id);
-        for image in self.spec.containers.iter().flat_map(|containers| containers.images.values()).collect_set() {
+        for image in known.values() {
             confirm(image, &host, &hosts.usable, &mut |other| {
                 report(Progress::Pinning { reference: &image.reference, node: &other.node });
                 pin_on(client, other, &UsedImage { reference: image.reference.clone(), id: None })
@@ -313,13 +336,6 @@ fn push(
     Ok(Some(format!("{} cannot give {reference} to other hosts, so push it again after you add one", first.node)))
 }
 
-/// Whether a project's image reference matches the running image. A reference without a tag matches any deployed tag.
-#[doc(hidden)]
-pub fn is_meant(image: &PinnedImage, reference: &str) -> bool {
-    let has_version = reference.rsplit('/').next().is_some_and(|last| last.contains([':', '@']));
-    image.reference == reference || !has_version && image.has_repository_of(reference)
-}
-
 /// The project's services that run another version of this image and should be updated to it.
 fn other_versions(
     reference: &str,
@@ -359,6 +375,21 @@ fn follow_pull_policy(
         let message = format!("{node} has no image {reference}, and the project allows no pull");
         Failure::failed("IMAGE_NOT_PINNED", printable(&message)).hint("Build or load it on a host of the workload")
     })
+}
+
+/// Warns if an image did not change because the host has a tag for it, so that its registry was not asked.
+fn stale_tag(client: &Client, host: &EngineHost, reference: &str, image: &PinnedImage) -> Result<Option<String>, Failure> {
+    if image.upstream.is_none() || reference.contains('@') {
+        return Ok(None);
+    }
+    let node = &host.node;
+    let found: Option<String> = jobs::run(client, node, Task::FindImage { reference: reference.to_owned() })?;
+    Ok(found.map(|_| {
+        format!(
+            "{reference} is unchanged: {node} has an image with that name, so its registry was not checked. To deploy \
+             the registry's image, first run this on {node}: docker pull {reference}"
+        )
+    }))
 }
 
 fn pin_on(client: &Client, host: &EngineHost, image: &UsedImage) -> Result<PinnedImage, Failure> {
@@ -414,49 +445,6 @@ fn check_service<T>(service: &str, services: &BTreeMap<String, T>) -> Result<(),
         |nearest| format!("Name one of them: --service {nearest}"),
     );
     Err(Failure::refused("WORKLOAD_INVALID", printable(&message)).hint(printable(&hint).into_owned()))
-}
-
-/// The hosts that have an image with a given name, each with its local image ID.
-type Holders = Vec<(EngineHost, String)>;
-
-/// Chooses the host that pins the images. A host that has an image takes precedence over a registry, where anyone could
-/// have published something under the name of a locally built image.
-fn source(
-    client: &Client,
-    hosts: &mut Hosts,
-    images: &BTreeMap<String, UsedImage>,
-    preferred: Option<NodeId>,
-) -> Result<EngineHost, Failure> {
-    let mut holders = BTreeMap::new();
-    if hosts.usable.len() > 1 {
-        for reference in images.values().map(|image| image.reference.as_str()).collect_set() {
-            let answers = hosts.ask::<Option<String>>(client, &Task::FindImage { reference: reference.to_owned() })?;
-            holders.insert(reference, answers.into_iter().filter_map(|(host, found)| Some((host, found?))).collect());
-        }
-    }
-    choose(&hosts.usable, &holders, preferred)
-}
-
-fn choose(
-    hosts: &[EngineHost],
-    holders: &BTreeMap<&str, Holders>,
-    preferred: Option<NodeId>,
-) -> Result<EngineHost, Failure> {
-    let ambiguous = |message: String| {
-        Failure::refused("IMAGE_AMBIGUOUS", message).hint("Name the node whose images are to run: --host NODE")
-    };
-    let names = |holders: &Holders| some(holders.iter().map(|(host, _)| &host.node));
-    let held = || holders.iter().filter(|(_, holders)| !holders.is_empty());
-    if let Some((reference, holders)) = held().find(|(_, all)| all.iter().any(|(_, image)| *image != all[0].1)) {
-        return Err(ambiguous(format!("{} do not all have the same image under the name {reference}", names(holders))));
-    }
-    let has_all =
-        |host: &&EngineHost| held().all(|(_, holders)| holders.iter().any(|(holder, _)| holder.id == host.id));
-    let best = hosts.iter().filter(has_all).min_by_key(|host| Some(host.id) != preferred);
-    best.cloned().ok_or_else(|| {
-        let places = held().map(|(reference, holders)| format!("{reference} is on {}", names(holders)));
-        ambiguous(format!("no host has all of the images: {}", places.collect::<Vec<_>>().join("; ")))
-    })
 }
 
 /// Formats an obstacle or warning as one line, including its code.

@@ -186,12 +186,13 @@ fn only_the_refusal_of_a_value_mentions_utf_16() {
 #[test]
 fn a_change_without_a_rollout_is_awaited_only_if_it_affects_replicas() {
     let before = draft(PROGRAM).spec;
+    let nodes = ["a", "b"].map(str::to_owned);
     for (flags, expected) in [
         (PROGRAM, None),
         ("run=/srv/api on=a on=b failback=60", None),
-        ("run=/srv/api on=b", Some(Goal::Moved)),
-        ("run=/srv/api on=a on=b mode=available", Some(Goal::Moved)),
-        ("run=/srv/api on=a on=b replicas=2", Some(Goal::Moved)),
+        ("run=/srv/api on=b", Some(Goal::Placed(&nodes[1..]))),
+        ("run=/srv/api on=a on=b mode=available", Some(Goal::Placed(&nodes))),
+        ("run=/srv/api on=a on=b replicas=2", Some(Goal::Placed(&nodes))),
         ("run=/srv/next on=b", Some(Goal::Replaced)),
     ] {
         let sent = draft(flags).spec;
@@ -202,11 +203,16 @@ fn a_change_without_a_rollout_is_awaited_only_if_it_affects_replicas() {
 #[test]
 fn a_wait_ends_when_the_status_shows_its_goal() {
     let before = status("running", &[("a", 1)]);
+    let nodes = ["b", "c"].map(str::to_owned);
     for (goal, state, replicas, expected) in [
         (Goal::Running, "running", &[("a", 1)][..], true),
         (Goal::Running, "degraded", &[("a", 1)], false),
         (Goal::Moved, "running", &[("a!", 1), ("b", 2)], false),
         (Goal::Moved, "running", &[("b", 2)], true),
+        (Goal::Placed(&nodes), "running", &[("a", 1)], false),
+        (Goal::Placed(&nodes), "running", &[("b", 1), ("c", 2)], false),
+        (Goal::Placed(&nodes), "running", &[("c", 2)], true),
+        (Goal::Placed(&[]), "running", &[("a", 1)], true),
         (Goal::Replaced, "running", &[("a", 1)], false),
         (Goal::Replaced, "running", &[("a", 2)], true),
         (Goal::On("b"), "running", &[("a", 1)], false),

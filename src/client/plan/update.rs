@@ -1,4 +1,5 @@
-//! Lists what an update changes in a Compose project, by service and key. A control node compares the definitions.
+//! Lists what a change does: which services and keys of a Compose project differ, and what restarts or moves. A control
+//! node compares the definitions.
 
 use std::{collections::BTreeSet, path::PathBuf};
 
@@ -9,10 +10,10 @@ use postroad_api::{
         comparison::{Comparison, Difference, KeyChange, Origin},
     },
 };
-use postroad_cluster::{id::Name, printable::printable, workload::container::ContainerSpec};
+use postroad_cluster::{id::Name, printable::printable, workload::{WorkloadKind, container::ContainerSpec}};
 use postroad_core::collect::Collect;
 
-use super::{draft::Draft, gaps, jobs};
+use super::{draft::Draft, effects, gaps, jobs};
 use crate::Client;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -23,9 +24,15 @@ pub struct Update {
     /// One line per replaced service, stating whether it will have downtime.
     #[doc(hidden)]
     pub gaps: Vec<String>,
+    /// One line per effect on entire replicas, such as a move.
+    #[doc(hidden)]
+    pub effects: Vec<String>,
+    /// One line per image that is kept although its tag may have moved.
+    #[doc(hidden)]
+    pub kept: Vec<String>,
 }
 
-fn compare(client: &Client, name: &Name, definition_base64: String) -> Result<Comparison, Failure> {
+pub(super) fn compare(client: &Client, name: &Name, definition_base64: String) -> Result<Comparison, Failure> {
     let answer = client.send(endpoint::WORKLOAD_COMPARE.with(name, &WorkloadDefinition { definition_base64 }))?;
     crate::answer::read(&answer)
 }
@@ -80,7 +87,8 @@ impl Update {
             differences.insert(Difference { service, key, change });
         }
         let differences: Vec<Difference> = differences.into_iter().collect();
-        Ok(Self { warning: loss(&origin.files, files, &differences), differences, gaps: Vec::new() })
+        let warning = loss(&origin.files, files, &differences);
+        Ok(Self { warning, differences, kept: kept_images(draft), ..Self::default() })
     }
 
     /// The services that only the new revision has.
@@ -92,31 +100,41 @@ impl Update {
         added.map(|difference| difference.service.as_str()).collect()
     }
 
-    /// Adds which services have downtime when `before` is updated to the draft. The draft's mounts must be resolved.
+    /// Adds what restarts or moves when `before` is updated to the draft, and which services have downtime. The draft's
+    /// mounts must be resolved.
     #[doc(hidden)]
     pub fn add_gaps(&mut self, client: &Client, draft: &Draft, before: &Workload) -> Result<(), Failure> {
-        let replaced = gaps::replaced_services(before, &draft.spec, &self.redefined_services());
-        if replaced.is_empty() {
-            return Ok(());
+        let Some(status) = before.status.as_ref().filter(|status| status.is_wanted()) else { return Ok(()) };
+        let mut draft = draft.clone();
+        draft.inherit(&before.spec);
+        let new = &draft.spec;
+        if draft.definition_base64.is_some() || before.spec.template().needs_rollout_to(&new.template()) {
+            let mut has_free_node = false;
+            if WorkloadKind::new(new.kind()).has_services() {
+                let services = compare(client, &draft.name, draft.definition_base64.clone().unwrap_or_default())?.services;
+                let hosts = jobs::engines(client)?.hosts;
+                has_free_node = gaps::may_surge(new, &hosts);
+                self.gaps = gaps::describe(before, new, &self.redefined_services(), services.as_ref(), &hosts);
+            }
+            self.effects = effects::of_rollout(before, new, has_free_node);
         }
-        let definition = draft.definition_base64.clone().unwrap_or_default();
-        let services = compare(client, &draft.name, definition)?.services;
-        let hosts = jobs::engines(client)?.hosts;
-        self.gaps = gaps::describe(before, &draft.spec, &replaced, services.as_ref(), &hosts);
+        self.effects.extend(effects::of_placement(&before.spec, new, status));
         Ok(())
+    }
+
+    /// Whether there is anything to list besides the images that are kept.
+    #[doc(hidden)]
+    pub const fn has_changes(&self) -> bool {
+        !self.differences.is_empty() || !self.gaps.is_empty() || !self.effects.is_empty()
     }
 
     /// The services whose containers must be replaced because of a difference.
     fn redefined_services(&self) -> BTreeSet<&str> {
-        let keeps_containers = |key: &str| {
-            key.starts_with("depends_on")
-                || ["scale", "deploy", "deploy.replicas", "deploy.update_config"].contains(&key)
-        };
-        let outdating = self.differences.iter().filter(|difference| !keeps_containers(&difference.key));
+        let outdating = self.differences.iter().filter(|difference| replaces_containers(difference));
         outdating.map(|difference| difference.service.as_str()).collect_set()
     }
 
-    /// One line per difference, gap and warning, each preceded by a newline.
+    /// One line per difference, kept image, effect, gap and warning, each preceded by a newline.
     pub fn lines(&self) -> String {
         let line = |difference: &Difference| {
             let sign = match difference.change {
@@ -126,10 +144,40 @@ impl Update {
             };
             format!("\n  {sign} {}", named(difference))
         };
+        let kept = self.kept.iter().map(|kept| format!("\n  = {kept}"));
+        let effects = self.effects.iter().map(|effect| format!("\n  ~ {}", printable(effect)));
         let gaps = self.gaps.iter().map(|gap| format!("\n  {}", printable(gap)));
         let warning = self.warning.iter().map(|warning| format!("\n  ! {warning}"));
-        self.differences.iter().map(line).chain(gaps).chain(warning).collect()
+        self.differences.iter().map(line).chain(kept).chain(effects).chain(gaps).chain(warning).collect()
     }
+}
+
+/// Whether a difference gives its service new containers.
+pub(super) fn replaces_containers(Difference { key, .. }: &Difference) -> bool {
+    let keeps_containers = ["scale", "deploy", "deploy.replicas", "deploy.update_config", "pull_policy"];
+    !key.starts_with("depends_on") && !keeps_containers.contains(&key.as_str())
+}
+
+/// Describes the images that a draft keeps, and how to update them. A reference with a digest cannot move.
+fn kept_images(draft: &Draft) -> Vec<String> {
+    let images: Vec<_> = draft.spec.containers.iter().flat_map(|containers| &containers.images).collect();
+    let mut lines = Vec::new();
+    for (service, image) in images.iter().filter(|(service, _)| draft.kept_images.contains(*service)) {
+        let reference = &image.reference;
+        if reference.contains('@') {
+            continue;
+        }
+        // `--image` would also replace another version of the same image, such as an older database.
+        let has_other_version =
+            images.iter().any(|(_, other)| other.reference != *reference && other.has_repository_of(reference));
+        let how = if has_other_version {
+            "To update it, give it a more specific tag in the Compose file".to_owned()
+        } else {
+            format!("To update it: postroad workload set {} --image {reference}", draft.name)
+        };
+        lines.push(printable(&format!("{service} keeps its current image of {reference}. {how}")).into_owned());
+    }
+    lines
 }
 
 fn named(Difference { service, key, .. }: &Difference) -> String {

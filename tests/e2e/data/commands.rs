@@ -47,7 +47,7 @@ fn a_workload_gets_a_standby_and_moves_by_the_commands_that_are_suggested() {
     prints(hosts, "workload set app --env A=b --dry-run", &["a rollout begins", "no failover"]);
     prints(hosts, "workload set app --dry-run", &["nothing to change", "no failover"]);
     hosts.say(0, "workload set app --on par-1 --mode available --dry-run").failed(3, "AVAILABILITY_HAS_MOUNTS");
-    hosts.say(0, "workload set app --image web:1 --dry-run").failed(2, "USAGE");
+    hosts.say(0, "workload set app --image web:1 --push --dry-run").failed(2, "USAGE");
     let undo = "To undo: postroad workload set app --off par-1 --failover fast";
     prints(
         hosts,

@@ -86,6 +86,60 @@ fn a_projects_pull_policy_is_followed_at_each_update() {
     assert_eq!(page(), "old");
     deploy("set", "always").done();
     assert_eq!(page(), "new");
+    // The last pull left the tag on the host.
+    push(&builder, &Image::web(&name, "newest"));
+    bed.hosts.say(0, &format!("workload set shop --image {name}")).done();
+    assert_eq!(page(), "newest");
+}
+
+#[test]
+fn an_unchanged_service_with_data_keeps_its_image_when_its_tag_moves() {
+    let setup = Setup { arguments: vec!["--insecure-registry".to_owned(), REGISTRY.to_owned()], ..Setup::default() };
+    let tools = programs::find(&["docker-registry"]).and_then(|_| compose_tool());
+    let Some(mut bed) = tools.and_then(|_| EngineBed::with(&[setup])) else { return };
+    bed.start_fleet();
+    let (builder, database, registry) = (Host::new(&bed, 0), format!("{REGISTRY}/db:16"), Registry::start(&bed));
+    let engine = builder.engine;
+    log_in(&builder);
+    let deploy = |verb: &str, color: &str, policy: &str, more: &str| {
+        let file = engine.path("compose.yaml");
+        let db = format!("{{image: '{database}', pull_policy: {policy}, volumes: ['data:/data']}}");
+        let web = format!("{{image: 'web:1', environment: {{COLOR: {color}}}}}");
+        fs::write(&file, format!("services: {{db: {db}, web: {web}}}\nvolumes: {{data: {{}}}}")).unwrap();
+        let flags = "--on ams-1 --service web --port 80 --prove-after 0";
+        let said = bed.hosts.say(0, &format!("workload {verb} shop --compose {} {flags} {more}", file.display()));
+        assert_eq!(said.exit, 0, "{}", said.text);
+        said.text
+    };
+    let page = |service: &str| engine.run(&format!("docker exec shop-{service}-1 cat /www/index.html"));
+    let process = || engine.inspect("shop-db-1")["State"]["Pid"].take();
+    push(&builder, &Image::web(&database, "16.1"));
+    engine.load(&Image::web("web:1", "one"));
+    deploy("add", "red", "missing", "");
+    let first = process();
+
+    push(&builder, &Image::web(&database, "16.2"));
+    engine.load(&Image::web("web:1", "two"));
+    let update = format!("workload set shop --image {database}");
+    let kept = format!("db keeps its current image of {database}. To update it: postroad {update}");
+    let plan = deploy("set", "green", "missing", "--dry-run");
+    let listed = [kept.as_str(), "~ web: environment.COLOR", "~ web: image", "! web has a gap"];
+    assert!(listed.iter().all(|line| plan.contains(line)) && !plan.contains("db has a gap"), "{plan}");
+    assert_eq!(page("web"), "one", "a dry run changes nothing");
+    let said = deploy("set", "green", "missing", "");
+    assert!(listed.iter().all(|line| said.contains(line)), "{said}");
+    assert_eq!((page("web"), page("db"), process()), ("two".to_owned(), "16.1".to_owned(), first.clone()));
+
+    drop(registry);
+    deploy("set", "blue", "missing", "");
+    assert_eq!((engine.run("docker exec shop-web-1 sh -c 'echo $COLOR'"), process()), ("blue".to_owned(), first));
+
+    let _registry = Registry::start(&bed);
+    bed.hosts.say(0, &update).done();
+    assert_eq!(page("db"), "16.2");
+    push(&builder, &Image::web(&database, "16.3"));
+    assert!(!deploy("set", "blue", "always", "").contains("db keeps"));
+    assert_eq!(page("db"), "16.3");
 }
 
 // AV-5

@@ -35,6 +35,10 @@ pub struct Origin {
     #[doc(hidden)]
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub follows_start_first: bool,
+    /// The services whose `pull_policy` always pulls. `None` in definitions from release 0.4.0 and earlier.
+    #[doc(hidden)]
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub always_pulled: Option<BTreeSet<String>>,
 }
 
 /// The differences between a definition and the workload's current definition.

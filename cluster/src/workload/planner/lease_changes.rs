@@ -26,7 +26,7 @@ pub(super) fn begin_lease(facts: Facts<'_>) -> Answer {
     match record.placements.first_key_value() {
         None => Answer::Change(Change::Leased(None)),
         Some((&node, placement)) if placement.is_leaving => lease_after_stop(facts, node),
-        Some((&node, _)) if record.unleased == Some(node) && facts.may_stay(node) => lease_in_place(facts, node),
+        Some((&node, _)) if may_keep_replica(facts, node) => lease_in_place(facts, node),
         Some((&node, _)) => stop_last_replica(facts, node),
     }
 }
@@ -42,16 +42,29 @@ fn lease_after_stop(facts: Facts<'_>, node: NodeId) -> Answer {
     }
 }
 
+/// Whether the last replica can get the lease while it runs.
+fn may_keep_replica(facts: Facts<'_>, node: NodeId) -> bool {
+    let record = facts.record;
+    let may_be_placed_as_strict = facts.planner.agreed.allows_strict_placement
+        && facts.is_live_host(node)
+        && record.ownership.as_ref().is_none_or(|ownership| ownership.rests_on(node));
+    facts.may_stay(node) && (record.unleased == Some(node) || may_be_placed_as_strict)
+}
+
 /// The replica keeps serving under the new lease, so its voters must be reachable immediately.
 fn lease_in_place(facts: Facts<'_>, node: NodeId) -> Answer {
     let record = facts.record;
     let is_at_rest =
         !record.history.is_updating() && !record.is_outdated(node) && record.adoption_under_way().is_none();
     let voters = facts.planner.possible_voters().filter(|relay| facts.is_heard(*relay)).count();
-    if is_at_rest && facts.is_heard(node) && voters >= VOTERS_MIN {
+    if !is_at_rest || !facts.is_heard(node) || voters < VOTERS_MIN {
+        Answer::NotYet(Reason::ReplicaNotReadyForLease { node })
+    } else if record.unleased == Some(node) {
         Answer::Change(Change::LeasedInPlace)
     } else {
-        Answer::NotYet(Reason::ReplicaNotReadyForLease { node })
+        // The replica was adopted, or was placed in another mode. Placing it again leaves it running, and records it
+        // as the strict replica that `LeasedInPlace` applies to.
+        Answer::Change(Change::Placed(vec![node]))
     }
 }
 

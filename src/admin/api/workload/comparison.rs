@@ -5,7 +5,7 @@ use std::{collections::BTreeSet, io::Read as _};
 
 use flate2::read::DeflateDecoder;
 use postroad_api::types::{
-    comparison::{Comparison, Difference, KeyChange},
+    comparison::{Comparison, Difference, KeyChange, Origin},
     overlap::read_traits,
 };
 use postroad_core::collect::Collect;
@@ -17,18 +17,60 @@ const PLAIN_BYTES_MAX: u64 = 1 << 20;
 pub(super) fn compare(stored: &[u8], wanted: &[u8]) -> Comparison {
     let mut comparison = Comparison { is_same: stored == wanted, ..Comparison::default() };
     let Some(mut old) = project(stored) else { return comparison };
-    comparison.origin = old.remove("origin").and_then(|origin| serde_json::from_value(origin).ok()).unwrap_or_default();
+    comparison.origin = take_origin(&mut old);
     // The command reads these from the files again.
     comparison.origin.container_names = None;
     comparison.origin.hashes.clear();
     comparison.services = old.get("services").map(read_traits);
     if let Some(mut new) = project(wanted) {
         comparison.services = new.get("services").map(read_traits);
-        new.remove("origin");
-        comparison.is_same = old == new;
-        comparison.differences = differences(by_service(old), by_service(new));
+        let origin = take_origin(&mut new);
+        let mut indirect = pull_policies(&comparison.origin, &origin);
+        comparison.is_same = old == new && indirect.is_empty();
+        indirect.extend(network_users(&old, &new));
+        indirect.retain(|difference| [&old, &new].iter().all(|project| has_service(project, &difference.service)));
+        indirect.extend(differences(by_service(old), by_service(new)));
+        comparison.differences = indirect.into_iter().collect();
     }
     comparison
+}
+
+fn take_origin(project: &mut Map<String, Value>) -> Origin {
+    project.remove("origin").and_then(|origin| serde_json::from_value(origin).ok()).unwrap_or_default()
+}
+
+fn has_service(project: &Map<String, Value>, service: &str) -> bool {
+    project.get("services").is_some_and(|services| services.get(service).is_some())
+}
+
+/// The services that start or stop being pulled at every deploy. Earlier releases did not record this, and an upgrade
+/// alone must not count as a change.
+fn pull_policies(old: &Origin, new: &Origin) -> BTreeSet<Difference> {
+    let (Some(old), Some(new)) = (&old.always_pulled, &new.always_pulled) else { return BTreeSet::new() };
+    old.symmetric_difference(new).map(|service| changed(service, "pull_policy".to_owned())).collect_set()
+}
+
+/// The services that are attached to a network whose settings change. Their containers are recreated with it.
+fn network_users(old: &Map<String, Value>, new: &Map<String, Value>) -> Vec<Difference> {
+    let differs = |network: &str| {
+        let setting = |project: &Map<String, Value>, key: &str| project.get(key)?.get(network).cloned();
+        ["own_networks", "network_names"].iter().any(|key| setting(old, key) != setting(new, key))
+    };
+    let mut users = Vec::new();
+    for (name, service) in new.get("services").and_then(Value::as_object).into_iter().flatten() {
+        let was_attached =
+            |network: &str| old.get("services").is_some_and(|old| old[name]["networks"].get(network).is_some());
+        for network in service["networks"].as_object().into_iter().flat_map(Map::keys) {
+            if was_attached(network) && differs(network) {
+                users.push(changed(name, format!("networks.{network}")));
+            }
+        }
+    }
+    users
+}
+
+fn changed(service: &str, key: String) -> Difference {
+    Difference { service: service.to_owned(), key, change: KeyChange::Changed }
 }
 
 fn project(definition: &[u8]) -> Option<Map<String, Value>> {
@@ -138,5 +180,26 @@ mod tests {
         }
         let asked = compare(&encoded(&stored), b"");
         assert!(!asked.is_same && asked.differences.is_empty() && asked.origin.files == ["compose.yaml"]);
+    }
+
+    #[test]
+    fn a_service_changes_with_its_network_and_its_recorded_pull_policy() {
+        let project = |is_internal: bool, always_pulled: Value| {
+            encoded(&json!({
+                "services": { "db": { "networks": { "back": null } }, "web": { "networks": { "front": null } } },
+                "own_networks": { "back": { "internal": is_internal }, "front": {} },
+                "origin": { "always_pulled": always_pulled },
+            }))
+        };
+        for (stored, wanted, expected) in [
+            (project(false, json!([])), project(true, json!([])), " networks.back, db networks.back"),
+            (project(false, json!([])), project(false, json!(["web"])), "web pull_policy"),
+            (project(false, Value::Null), project(false, json!(["web"])), ""),
+            (project(false, json!(["web"])), project(false, Value::Null), ""),
+        ] {
+            let compared = compare(&stored, &wanted);
+            let lines: Vec<String> = compared.differences.iter().map(|it| format!("{} {}", it.service, it.key)).collect();
+            assert_eq!((lines.join(", ").as_str(), compared.is_same), (expected, expected.is_empty()));
+        }
     }
 }

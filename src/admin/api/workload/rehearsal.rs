@@ -9,22 +9,29 @@ use postroad_cluster::{
     state::ClusterState,
     workload::WorkloadAction,
 };
-use postroad_host::output::errors::Failure;
+use postroad_trust::SecretKey;
 
-use super::{described, find, named, stored};
+use super::{definition, described, find, named, stored};
 use crate::api::{ApiResult, ApiState, request::ApiRequest};
 
 impl ApiState {
     /// Returns the workload as it would be after the change. It has no status, because no node has acted on the change.
     pub(super) async fn workload_rehearse(&self, call: &ApiRequest) -> ApiResult {
         let wanted = call.read(endpoint::WORKLOAD_REHEARSE)?;
-        if wanted.definition_base64.is_some() {
-            return Err(Failure::usage("a new definition cannot be rehearsed").hint("Leave definition_base64 out"));
-        }
         let (state, warnings) = self.state().await?;
         let (name, _) = find(&state, &call.parameter)?;
         let spec = Box::new(stored(&state, wanted.spec)?);
-        let put = WorkloadAction::Put { name: name.clone(), spec, changed: Some(Version(wanted.changed)) };
+        let changed = Some(Version(wanted.changed));
+        let put = match &wanted.definition_base64 {
+            None => WorkloadAction::Put { name: name.clone(), spec, changed },
+            Some(text) => {
+                // Nothing decrypts this copy, so its key is not stored.
+                let node = self.context();
+                let key = SecretKey::generate(&*node.entropy);
+                let definition = key.seal(&node.cluster, &definition(text)?, &*node.entropy);
+                WorkloadAction::Define { name: name.clone(), spec, changed, definition, original: None }
+            }
+        };
         let command = Command {
             at: self.context().wall(),
             proposer: self.context().me,

@@ -1,6 +1,6 @@
 //! Tests which host pins or receives an image, and which host's result is trusted.
 
-use super::{super::jobs::tests::page, *};
+use super::{super::jobs::tests::page, source::choose, *};
 
 #[test]
 fn a_plain_node_cannot_put_another_image_behind_a_name_or_a_digest() {

@@ -87,6 +87,11 @@ impl Findings for Description {
 
     fn define(mut self, contents: &Contents) -> Self {
         if self.obstacles.is_empty() {
+            let mut contents = contents.clone();
+            if let Contents::Project(project) = &mut contents {
+                let pulled = self.pulls.iter().filter(|(_, is_pulled)| **is_pulled);
+                project.origin.always_pulled = Some(pulled.map(|(service, _)| service.clone()).collect());
+            }
             self.definition = contents.encode().filter(|definition| definition.0.len() <= VALUE_BYTES_MAX);
             if self.definition.is_none() {
                 let name = &self.name;

@@ -1,0 +1,89 @@
+//! Predicts which replicas of a running workload a change starts, stops, moves or replaces. `gaps` does the same for the
+//! services within a project's replica.
+
+use postroad_api::{
+    format::plural,
+    status::workload::WorkloadStatus,
+    types::{Workload, WorkloadSpec},
+};
+use postroad_cluster::workload::WorkloadKind;
+
+/// Describes a rollout. `has_free_node` is true if a new replica may start on another node before an old one stops.
+pub(super) fn of_rollout(before: &Workload, new: &WorkloadSpec, has_free_node: bool) -> Vec<String> {
+    if WorkloadKind::new(new.kind()).has_services() {
+        let line = "if another node is ready, a replica with all services starts there and replaces the current one";
+        return has_free_node.then(|| line.to_owned()).into_iter().collect();
+    }
+    // Format level 1 has no rollouts.
+    let mut lines = vec![if before.rollouts.is_empty() {
+        "its replicas restart".to_owned()
+    } else {
+        "a rollout begins: its replicas are replaced, and a revision that fails is rolled back".to_owned()
+    }];
+    if new.policy.mode().needs_lease() {
+        lines.push("it is down between the stop of the old replica and the start of the new one".to_owned());
+    }
+    lines
+}
+
+/// Describes a change of the nodes, the number of replicas or the mode. A replica on a node that is still allowed keeps
+/// running through all of these, unless it is surplus.
+pub(super) fn of_placement(old: &WorkloadSpec, new: &WorkloadSpec, status: &WorkloadStatus) -> Vec<String> {
+    let running = status.replicas.iter().map(|replica| replica.node.as_str());
+    let is_allowed = |node: &&str| new.on.is_empty() || new.on.iter().any(|listed| listed == node);
+    let (staying, leaving): (Vec<&str>, Vec<&str>) = running.partition(is_allowed);
+    let (present, wanted) = (old.policy.replicas, new.policy.replicas);
+    let mut lines = Vec::new();
+    if !leaving.is_empty() {
+        let has_gap = new.policy.mode().needs_lease() && staying.is_empty();
+        let gap = if has_gap { ", and is down between its stop and its start" } else { "" };
+        lines.push(format!("it moves off {}{gap}", leaving.join(", ")));
+    } else if let Some(seconds) = new.policy.failback_delay_seconds
+        && let Some(first) = new.on.first()
+        && !staying.contains(&first.as_str())
+    {
+        lines.push(format!("it moves to {first} once that has been healthy for {seconds} s"));
+    }
+    if wanted != present {
+        let verb = if wanted > present { "starts" } else { "stops" };
+        lines.push(format!("it {verb} {}", plural(wanted.abs_diff(present).into(), "replica")));
+    }
+    lines
+}
+
+#[cfg(test)]
+mod tests {
+    use postroad_cluster::workload::{policy::Policy, view::ReplicaUsage};
+    use serde_json::{Value, json};
+
+    use super::*;
+
+    #[test]
+    fn the_plan_says_what_happens_to_the_replicas() {
+        let replicas = |replicas| Policy { replicas, ..Policy::STRICT };
+        let failback = Policy { failback_delay_seconds: Some(60), ..Policy::STRICT };
+        for (running, on, policy, expected) in [
+            ("a", "b a", Policy::STRICT, ""),
+            ("a", "", Policy::AVAILABLE, ""),
+            ("a", "b", Policy::STRICT, "it moves off a, and is down between its stop and its start"),
+            ("a", "b", Policy::AVAILABLE, "it moves off a"),
+            ("a", "b a", failback, "it moves to b once that has been healthy for 60 s"),
+            ("a", "", replicas(3), "it starts 2 replicas"),
+            ("a b", "b", Policy::STRICT, "it moves off a; it stops 1 replica"),
+            ("a b", "b c", replicas(2), "it moves off a"),
+        ] {
+            let replica = |node| {
+                json!({ "node": node, "epoch": 1, "since": 0, "is_old": false, "usage": ReplicaUsage::default() })
+            };
+            let copies: Vec<Value> = running.split(' ').map(replica).collect();
+            let old = WorkloadSpec { policy: replicas(copies.len() as u32), ..WorkloadSpec::default() };
+            let status = json!({
+                "name": "api", "state": "running", "wanted": copies.len(), "failover": "fast", "copies": copies,
+                "candidates": [], "voters": [],
+            });
+            let new = WorkloadSpec { on: on.split_whitespace().map(str::to_owned).collect(), policy, ..old.clone() };
+            let lines = of_placement(&old, &new, &serde_json::from_value(status).unwrap());
+            assert_eq!(lines.join("; "), expected, "from {running} to {on}");
+        }
+    }
+}

@@ -1,0 +1,152 @@
+//! Decides which services keep their current images when a project is updated from its files.
+//!
+//! A tag such as `postgres:16` moves in its registry, and resolving it again would upgrade the database during an
+//! unrelated deploy. An unchanged service with data therefore keeps its image.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use postroad_api::{
+    Failure,
+    types::{UsedImage, comparison::Comparison},
+};
+use postroad_cluster::workload::container::{ContainerSpec, PinnedImage, mount::MountKind};
+use postroad_core::collect::Collect as _;
+
+use crate::{
+    Client,
+    plan::{draft::Draft, update},
+};
+
+/// Keys that do not make a service count as changed. The command adapts ports and labels to the node later, so they may
+/// differ for now, and a network belongs to the entire project.
+const IGNORED_KEYS: [&str; 3] = ["ports", "labels.postroad.", "networks."];
+
+/// Whether a project's image reference matches the running image. A reference without a tag matches any deployed tag.
+#[doc(hidden)]
+pub fn is_meant(image: &PinnedImage, reference: &str) -> bool {
+    let has_version = reference.rsplit('/').next().is_some_and(|last| last.contains([':', '@']));
+    image.reference == reference || !has_version && image.has_repository_of(reference)
+}
+
+/// The current images that the draft keeps, by service. `wanted` and `pulls` come from the project's files.
+pub(super) fn find(
+    client: &Client,
+    draft: &Draft,
+    before: &ContainerSpec,
+    wanted: &BTreeMap<String, UsedImage>,
+    pulls: &BTreeMap<String, bool>,
+) -> Result<BTreeMap<String, PinnedImage>, Failure> {
+    if before.mounts.iter().all(|mount| mount.kind != MountKind::Data) {
+        return Ok(BTreeMap::new());
+    }
+    let compared = update::compare(client, &draft.name, draft.definition_base64.clone().unwrap_or_default())?;
+    let named = draft.spec.containers.as_ref().map_or("", |containers| containers.service.as_str());
+    let main = wanted.get(main_service(named, &compared)).map(|image| image.reference.as_str());
+    let changed = compared.differences.iter().filter(|difference| {
+        update::replaces_containers(difference) && !IGNORED_KEYS.iter().any(|key| difference.key.starts_with(key))
+    });
+    let deploy = Deploy {
+        wanted,
+        changed: changed.map(|difference| difference.service.as_str()).collect_set(),
+        always_pulled: pulls.iter().filter(|(_, is_pulled)| **is_pulled).map(|(name, _)| name.as_str()).collect_set(),
+        deployed: draft.built_images.iter().map(String::as_str).chain(main).collect_set(),
+    };
+    Ok(deploy.kept(before))
+}
+
+/// The service that the workload specifies, or else its only long-running service.
+fn main_service<'a>(named: &'a str, compared: &'a Comparison) -> &'a str {
+    let lasting: Vec<_> = compared.services.iter().flatten().filter(|(_, traits)| !traits.is_one_off).collect();
+    match lasting[..] {
+        [(only, _)] if named.is_empty() => only,
+        _ => named,
+    }
+}
+
+struct Deploy<'a> {
+    wanted: &'a BTreeMap<String, UsedImage>,
+    /// The services whose settings change.
+    changed: BTreeSet<&'a str>,
+    /// The services with `pull_policy: always`.
+    always_pulled: BTreeSet<&'a str>,
+    /// The references that are resolved for every service that uses them: the main service's, and those just built.
+    deployed: BTreeSet<&'a str>,
+}
+
+impl Deploy<'_> {
+    fn kept(&self, before: &ContainerSpec) -> BTreeMap<String, PinnedImage> {
+        let has_data =
+            |service: &str| before.mounts.iter().any(|mount| mount.service == service && mount.kind == MountKind::Data);
+        let current = |service: &str| {
+            before.images.get(service).filter(|image| is_meant(image, &self.wanted[service].reference))
+        };
+        let may_keep = |service: &str| {
+            !self.always_pulled.contains(service) && !self.deployed.contains(self.wanted[service].reference.as_str())
+        };
+        let mut kept = BTreeMap::new();
+        for service in self.wanted.keys() {
+            if has_data(service)
+                && may_keep(service)
+                && !self.changed.contains(service.as_str())
+                && let Some(image) = current(service)
+            {
+                kept.insert(service.clone(), image.clone());
+            }
+        }
+        // A service that shares a kept image, such as a backup job or a migration, stays on the same version.
+        let mut sharing = BTreeMap::new();
+        for (service, image) in self.wanted.iter().filter(|(service, _)| !has_data(service) && may_keep(service)) {
+            let shared = kept.iter().find(|(other, _)| self.wanted[other.as_str()].reference == image.reference);
+            if let Some((_, shared)) = shared {
+                sharing.insert(service.clone(), current(service).unwrap_or(shared).clone());
+            }
+        }
+        kept.append(&mut sharing);
+        kept
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use postroad_cluster::workload::container::mount::Mount;
+
+    use super::*;
+
+    #[test]
+    fn only_an_unchanged_service_with_data_and_those_that_share_its_image_keep_it() {
+        let project = [("backup", "pg:16"), ("cache", "redis:7"), ("db", "pg:16"), ("jobs", "app:1"), ("web", "app:1")];
+        let pinned = |(service, reference): (&str, &str)| {
+            (service.to_owned(), PinnedImage { reference: reference.to_owned(), ..PinnedImage::default() })
+        };
+        let data = |service: &str| Mount { service: service.to_owned(), kind: MountKind::Data, ..Mount::default() };
+        let before = ContainerSpec {
+            images: project.map(pinned).into(),
+            mounts: ["db", "jobs", "web"].map(data).into(),
+            ..ContainerSpec::default()
+        };
+        for (database, changed, always_pulled, deployed, expected) in [
+            ("pg:16", "web", "", "app:1", "backup db"),
+            ("pg", "web", "", "app:1", "db"),
+            ("pg:16", "backup", "", "app:1", "backup db"),
+            ("pg:16", "", "backup", "app:1", "db"),
+            ("pg:16", "", "", "", "backup db jobs web"),
+            ("pg:17", "", "", "app:1", ""),
+            ("pg:16", "db", "", "app:1", ""),
+            ("pg:16", "", "db", "app:1", ""),
+            ("pg:16", "", "", "app:1 pg:16", ""),
+        ] {
+            let used = |(service, reference): (&str, &str)| {
+                let reference = if service == "db" { database } else { reference };
+                (service.to_owned(), UsedImage { reference: reference.to_owned(), id: None })
+            };
+            let deploy = Deploy {
+                wanted: &project.map(used).into(),
+                changed: [changed].into(),
+                always_pulled: [always_pulled].into(),
+                deployed: deployed.split(' ').collect(),
+            };
+            let kept: Vec<String> = deploy.kept(&before).into_keys().collect();
+            assert_eq!(kept.join(" "), expected, "{database}, changed: {changed}, pulled: {always_pulled}, {deployed}");
+        }
+    }
+}
