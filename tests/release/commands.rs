@@ -1,5 +1,7 @@
 //! Runs this release's commands against nodes of earlier releases, and their commands against nodes of this release.
 
+mod workloads;
+
 use std::{env, fs, path::Path};
 
 use postroad_test_support::{

@@ -93,7 +93,8 @@ impl Change {
 }
 
 /// Returns the additions and changes needed to match the files. Removals are not included, and the order is not final.
-pub(super) fn find(context: &Context, files: &Files, cluster: &Cluster, sends: bool) -> Result<Vec<Change>, Failure> {
+/// `warnings` receives the warnings about workloads that do not change.
+pub(super) fn find(context: &Context, files: &Files, cluster: &Cluster, sends: bool, warnings: &mut Vec<String>) -> Result<Vec<Change>, Failure> {
     let mut changes = Vec::new();
     let mut errors = missing(files, cluster);
     if let Some(source) = &files.cluster {
@@ -112,7 +113,11 @@ pub(super) fn find(context: &Context, files: &Files, cluster: &Cluster, sends: b
         changes.extend(media(context, path, table, cluster.configuration.media.as_ref())?);
     }
     for (name, (source, _)) in &files.workloads {
-        match declared::prepare(context, name, source, cluster.configuration.workloads.get(name), sends) {
+        let mut notes = Vec::new();
+        let before = cluster.configuration.workloads.get(name);
+        let prepared = declared::prepare(context, name, source, before, sends, &mut notes);
+        warnings.extend(notes.iter().map(|note| format!("workload {name}: {note}")));
+        match prepared {
             Ok(prepared) => changes.extend(prepared.map(|prepared| workload(source, prepared))),
             Err(failure) if is_about_file(&failure) => errors.push(of_workload(source, &failure)),
             Err(failure) => {

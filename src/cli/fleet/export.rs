@@ -8,10 +8,7 @@ use std::{
 
 use clap::Args;
 use postroad_api::{Failure, Output, format::plural, types::Workload};
-use postroad_client::{
-    options::{Argument, workload::export},
-    plan::update,
-};
+use postroad_client::{options::Argument, plan::update};
 use postroad_cluster::{
     id::Name,
     printable::{printable, some},
@@ -216,7 +213,7 @@ impl Export<'_> {
         let name = &workload.name;
         let source = self.files.workloads.get(name).map(|(source, _)| source);
         let mut old = source.map(|source| declared::arguments(context, source, workload)).transpose()?;
-        let mut new = export(&workload.spec);
+        let mut new = declared::portable_arguments(workload);
         let folder = source.and_then(|source| source.path.parent()).unwrap_or(self.directory);
         let relative =
             |path: &str| Path::new(path).strip_prefix(folder).unwrap_or(Path::new(path)).display().to_string();

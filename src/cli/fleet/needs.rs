@@ -73,6 +73,11 @@ impl Needs {
                 needs.notes.extend(
                     (!profiles.is_empty()).then(|| format!("{name} needs COMPOSE_PROFILES={profiles} in its .env")),
                 );
+                if !origin.follows_start_first {
+                    needs.notes.insert(format!(
+                        "{name} ignores any start-first in its Compose files, but would follow it on a new cluster"
+                    ));
+                }
                 let services = origin.services.iter();
                 needs
                     .notes

@@ -88,6 +88,8 @@ pub(super) struct Plan {
     pub(super) changes: Vec<Change>,
     /// Removals that are skipped because `--prune` was not given.
     kept: Vec<Change>,
+    /// Warnings about workloads that match their files.
+    notes: Vec<String>,
     /// The plan's id. Two plans have the same id if they make the same changes to resources in the same state.
     pub(super) id: String,
 }
@@ -100,7 +102,8 @@ impl Plan {
             return Err(Failure::unreachable(format!("a plan needs the cluster's present state, and {doubt}"))
                 .hint("See what is wrong with the control nodes: postroad status"));
         }
-        let mut changes = changes::find(context, &files, &cluster, scope.build)?;
+        let mut notes = Vec::new();
+        let mut changes = changes::find(context, &files, &cluster, scope.build, &mut notes)?;
         let mut kept = changes::surplus(&files, &cluster);
         if scope.prune {
             changes.append(&mut kept);
@@ -118,13 +121,13 @@ impl Plan {
         });
         let facts = json!([cluster.name, facts.collect::<Value>()]).to_string();
         let id = HEXLOWER.encode(&sha256(&[facts.as_bytes()])[..ID_BYTES]);
-        Ok(Self { files, cluster, changes, kept, id })
+        Ok(Self { files, cluster, changes, kept, notes, id })
     }
 
     pub(super) fn warnings(&self) -> Vec<String> {
         let lacks_table = self.cluster.configuration.media.is_some() && self.files.media.is_none();
         let media = lacks_table.then(|| format!("there is no {MEDIA_FILE}, and the cluster's media table stays"));
-        self.files.warnings.iter().cloned().chain(media).chain(self.warnings_of_outages()).collect()
+        self.files.warnings.iter().chain(&self.notes).cloned().chain(media).chain(self.warnings_of_outages()).collect()
     }
 
     /// Warns about workloads that are down. A workload that failed to start matches its file, so no change would show

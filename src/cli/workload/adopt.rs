@@ -374,6 +374,7 @@ pub(super) fn adopt(
     draft.original = Some(found.original());
     mounts::settle(context, &mut draft, None, None, true)?;
     draft.settle_failover(flags, None);
+    super::check::forwarded::warn(&context.client()?, &mut draft, None)?;
     mounts::provide(context, &mut draft, true)?;
     urls::publish(context, &mut draft, flags, None, Some(yes))?;
     let output = change::add_draft(context, draft, &Following { detach, timeout: None })?;

@@ -1,6 +1,7 @@
 //! `postroad workload check`: reports which failures a workload would survive, and what limits its availability.
 
 pub(super) mod addresses;
+pub(super) mod forwarded;
 mod losses;
 pub(super) mod standby;
 pub(super) mod stored;
@@ -14,7 +15,7 @@ use postroad_cluster::{
     id::Name,
     printable::{printable, some},
     refusal::Kind,
-    workload::{Mode, WorkloadKind, container::ContainerSpec, ingress::Ingress, lease::Terms},
+    workload::{Mode, WorkloadKind, container::ContainerSpec, lease::Terms},
 };
 use postroad_host::output::{
     format,
@@ -25,10 +26,6 @@ use serde_json::json;
 
 /// The risks that no policy covers (AV-55).
 const NOT_COVERED: &str = "not checked: what its data holds, the databases that it uses, and your DNS records";
-
-/// What a server must trust if clients do not connect from loopback. It is any address, because container IPs change.
-pub(super) const FORWARDED_HEADERS: &str = "visitors do not come from 127.0.0.1, so its server must trust \
-    X-Forwarded-Proto from any address; for gunicorn and uvicorn, set FORWARDED_ALLOW_IPS=*";
 
 /// The result of a check.
 #[derive(Default, Serialize)]
@@ -90,9 +87,8 @@ pub(super) fn report(workload: &Workload) -> Report {
         None => {}
     }
     promises.extend(order_of_services(workload));
-    let has_urls = workload.spec.from.values().any(|addresses| Ingress::is_http(addresses));
-    if has_urls && workload.status.as_ref().is_some_and(|status| status.loopback == Some(false)) {
-        promises.push(FORWARDED_HEADERS.to_owned());
+    if forwarded::has_urls(&workload.spec) && workload.status.as_ref().is_some_and(|status| status.loopback == Some(false)) {
+        promises.push(format!("{}. {}", forwarded::EFFECT, forwarded::REMEDY));
     }
     let anchor =
         workload.spec.containers.as_ref().and_then(ContainerSpec::anchor).filter(|_| workload.spec.on.len() == 1);

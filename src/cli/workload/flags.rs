@@ -107,6 +107,9 @@ impl Table for Check {
                 arguments.push(argument(field));
             } else if OF_PROJECT.contains(&field.flag) {
                 arguments.push(argument(field).requires("compose"));
+            } else if field.flag == "env-file" {
+                // Compose users try this flag, and should get the same advice as from `add`.
+                arguments.push(argument(field).requires("compose").hide(true));
             }
         }
         arguments.into_iter().map(|argument| argument.help_heading("Before add or adopt")).collect()

@@ -7,6 +7,7 @@ use postroad_api::{
     types::{Description, EngineHost, Workload},
 };
 use postroad_client::{
+    Client,
     options::workload::{Flags, containers::pinned},
     plan::{
         draft::Draft,
@@ -19,7 +20,7 @@ use postroad_cluster::{
     printable::{printable, some},
     workload::container::PinnedImage,
 };
-use postroad_host::output::progress::ProgressOutput;
+use postroad_host::output::{progress::ProgressOutput, shell::quoted_path};
 use postroad_services::workload::docker::{
     compose::Tool,
     definition::{service_with_port, without_start_first},
@@ -27,6 +28,7 @@ use postroad_services::workload::docker::{
 };
 
 use super::{
+    check::forwarded,
     mounts,
     place::{Choice, is_afar},
     push::{self, Push},
@@ -36,6 +38,9 @@ use crate::cli::{Context, confirm, passphrase};
 
 /// The error code for an image that no host can pull.
 pub(super) const NOT_PINNED: &str = "IMAGE_NOT_PINNED";
+
+/// The start of the warning about a `start-first` that has not been confirmed.
+pub(super) const START_FIRST_IGNORED: &str = "the workload has ignored deploy.update_config.order: start-first so far";
 
 /// Fills in a draft's definition, pinned images and nodes from the flags, and returns the changes to its project.
 /// `before` is the current workload, and `yes` confirms the `start-first` prompt.
@@ -65,7 +70,7 @@ pub(super) fn resolve(
         let mut description;
         (description, built) = context.block_on(async { Ok(tool.read_project(&files, &kept).await) })?;
         if before.is_some() && !kept.follows_start_first {
-            draft.warnings.extend(ask_about_start_first(&mut description, yes)?);
+            settle_start_first(draft, &mut description, flags, yes)?;
         }
         mounts::store_configs(context, &mut description, draft, before, None)?;
         draft.define(&description, flags, service_with_port)?;
@@ -76,7 +81,7 @@ pub(super) fn resolve(
         if draft.is_preview && !built.is_empty() {
             description.images.retain(|service, _| !built.contains(service));
             let built = printable(&some(&built)).into_owned();
-            draft.warnings.push(format!("the images of {built} need --build; a VOLUME in them would be data too"));
+            draft.warnings.push(format!("{built}: the image is built, so its volumes were not checked. Add the project with --build"));
         }
         project = Some(description);
     } else if let Some(image) = flags.image()
@@ -115,6 +120,10 @@ pub(super) fn resolve(
     }
     mounts::settle(context, draft, before, choice.as_ref(), yes)?;
     draft.settle_failover(flags, before);
+    settle_loopback(&client, draft, before)?;
+    if !draft.is_preview {
+        forwarded::warn(&client, draft, before)?;
+    }
     if let Some(failure) = missing {
         return Err(push::advise(failure, flags, &BTreeSet::new()));
     }
@@ -134,22 +143,52 @@ pub(super) fn resolve(
 }
 
 /// Asks before honoring `start-first` in a workload that has ignored it so far, because that workload was guaranteed
-/// that no service runs twice. Without `--yes`, a script keeps the old behavior and gets the returned warning.
-fn ask_about_start_first(description: &mut Description, yes: bool) -> Result<Option<String>, Failure> {
+/// that no service runs twice. Without consent, it removes the key from the description and adds a warning.
+///
+/// Only `workload set` can give the consent. Scripts apply files with `--yes` routinely, and an unchanged file must not
+/// change a workload.
+pub(super) fn settle_start_first(
+    draft: &mut Draft,
+    description: &mut Description,
+    flags: &Flags,
+    yes: bool,
+) -> Result<(), Failure> {
     let Some((without, services)) = description.definition.as_ref().and_then(without_start_first) else {
-        return Ok(None);
+        return Ok(());
     };
     let what = format!(
-        "the workload has ignored deploy.update_config.order: start-first so far. With it, each update runs the old \
-         and the new container of {} side by side",
+        "{START_FIRST_IGNORED}. With it, each update runs the old and the new container of {} side by side",
         printable(&some(&services))
     );
-    if yes || passphrase::is_interactive() {
-        confirm(yes, &what)?;
-        return Ok(None);
+    if !draft.is_declared && (yes || passphrase::is_interactive()) {
+        return confirm(yes, &what);
     }
     description.definition = Some(without);
-    Ok(Some(format!("{what}. It stays ignored until you confirm that once with --yes")))
+    let files: Vec<String> = flags.compose().iter().map(|file| format!("--compose {}", quoted_path(file))).collect();
+    let command = format!("postroad workload set {} {} --yes", draft.name, files.join(" "));
+    draft.warnings.push(format!("{what}. It stays ignored until you confirm it once: {}", printable(&command)));
+    Ok(())
+}
+
+/// Drops `loopback = true` from a file's draft if that is the workload's default. `export` writes the key for such a
+/// workload, because a newer cluster has the other default.
+fn settle_loopback(client: &Client, draft: &mut Draft, before: Option<&Workload>) -> Result<(), Failure> {
+    if !draft.is_declared || draft.spec.loopback != Some(true) {
+        return Ok(());
+    }
+    let is_default = match before {
+        Some(before) => uses_loopback_by_default(before),
+        None => !forwarded::avoids_loopback_by_default(client)?,
+    };
+    if is_default {
+        draft.spec.loopback = None;
+    }
+    Ok(())
+}
+
+/// Whether connections come from 127.0.0.1 only because the workload was added below format level 4.
+pub(super) fn uses_loopback_by_default(workload: &Workload) -> bool {
+    workload.spec.loopback.is_none() && workload.status.as_ref().is_some_and(|status| status.loopback == Some(true))
 }
 
 pub(super) fn print(context: &Context, progress: Progress<'_>) {

@@ -5,12 +5,7 @@ mod differences;
 
 use std::path::Path;
 
-use data_encoding::BASE64;
-use postroad_api::{
-    Failure, Output, endpoint,
-    format::plural,
-    types::{Definition, Obstacle},
-};
+use postroad_api::{Failure, Output, endpoint, types::Obstacle};
 use postroad_client::{
     Client,
     options::workload::Flags,
@@ -26,26 +21,21 @@ use postroad_cluster::{
     refusal::Kind,
     workload::limits::VOTERS_MIN,
 };
-use postroad_core::level::Level;
+use postroad_core::{collect::Collect as _, level::Level};
 use postroad_host::output::result::Style;
-use postroad_services::workload::docker::definition::outline;
 use serde::Serialize;
 use serde_json::json;
 
-use self::differences::{Difference, Project};
+use self::differences::{Difference, Project, Topic};
 use super::{
     adopt,
-    check::{addresses::find_taken, finding},
+    check::{addresses::find_taken, finding, forwarded::outline_of},
     images, mounts,
 };
 use crate::cli::Context;
 
-/// The screen size that the result must fit without `--verbose`.
-const ROWS: usize = 24;
-const COLUMNS: usize = 80;
-
-/// The number of differences that are shown with their hint on that screen.
-const HINTS_SHOWN: usize = 2;
+/// The width of the column that has the name of each group.
+const LABEL_WIDTH: usize = 8;
 
 #[derive(Default, Serialize)]
 struct Preview {
@@ -121,8 +111,6 @@ fn obstacles(failure: Failure) -> Vec<Obstacle> {
 
 fn find_differences(client: &Client, draft: &Draft, port_warning: Option<&str>) -> Result<Vec<Difference>, Failure> {
     let spec = &draft.spec;
-    let encoded = draft.definition_base64.as_deref().unwrap_or_default();
-    let definition = Definition(BASE64.decode(encoded.as_bytes()).unwrap_or_default());
     let page = jobs::engines(client)?;
     let hosts = Hosts::choose(&page, None, &spec.on)?.usable;
     let (nodes, _) = client.call(endpoint::NODE_LIST.request())?;
@@ -131,7 +119,7 @@ fn find_differences(client: &Client, draft: &Draft, port_warning: Option<&str>) 
     let project = Project {
         name: draft.name.as_str(),
         spec,
-        outline: &outline(&definition),
+        outline: &outline_of(draft),
         has_lease: wants_lease && !awaits_relays,
         awaits_relays,
         has_level_4: nodes.level >= Level(4),
@@ -142,9 +130,23 @@ fn find_differences(client: &Client, draft: &Draft, port_warning: Option<&str>) 
     Ok(project.differences())
 }
 
-/// Returns the number of screen rows that a text occupies.
-fn count_rows(text: &str) -> usize {
-    text.lines().map(|line| line.chars().count().div_ceil(COLUMNS).max(1)).sum()
+/// Formats the findings of one group, each as a message and a hint. Findings with the same hint share one copy of it.
+fn format_group(label: &str, findings: &[(String, &str)], style: Style) -> Vec<String> {
+    let mut rows = Vec::new();
+    let mut hints: Vec<&str> = Vec::new();
+    for (_, hint) in findings {
+        if hints.contains(hint) {
+            continue;
+        }
+        hints.push(hint);
+        let messages = findings.iter().filter(|(_, other)| other == hint).map(|(message, _)| printable(message));
+        rows.extend(messages.map(|message| format!("- {message}")));
+        if !hint.is_empty() {
+            rows.push(style.dim(format!("  {}", printable(hint))));
+        }
+    }
+    let label_of = |index: usize| if index == 0 { label } else { "" };
+    rows.iter().enumerate().map(|(index, row)| format!("  {:LABEL_WIDTH$} {row}", label_of(index))).collect()
 }
 
 impl Preview {
@@ -159,40 +161,34 @@ impl Preview {
             [only] => format!("{only}, without failover,"),
             several => some(several),
         };
-        let heading = if self.differences.is_empty() {
+        let topics = self.differences.iter().map(|difference| difference.topic);
+        let topics = topics.filter(|topic| is_verbose || *topic != Topic::General).collect_set();
+        let heading = if !self.found.is_empty() {
             format!("{name} cannot be added")
+        } else if topics.is_empty() {
+            format!("{name} on {place} needs no changes")
         } else {
-            printable(&format!("{name} on {place} would differ from Compose, the worst first")).into_owned()
+            format!("{name} on {place} would differ from Compose")
         };
-        let ending = if self.found.is_empty() {
-            "To add it, run the same command with add, and the workload's name"
-        } else {
-            "add would fail at the lines with !"
-        };
-        let mut entries = Vec::new();
+        let mut lines = vec![style.heading(printable(&heading))];
         for Obstacle { code, message, hint } in &self.found {
-            entries.push(format!("  ! {} ({code})\n    {}", printable(message), printable(hint)));
+            lines.push(format!("  ! {} ({code})\n    {}", printable(message), printable(hint)));
         }
-        for (place, difference) in self.differences.iter().enumerate() {
-            let mut entry = format!("  - {}", printable(&difference.message));
-            if !difference.hint.is_empty() && (is_verbose || place < HINTS_SHOWN) {
-                entry = format!("{entry}\n    {}", printable(&difference.hint));
-            }
-            entries.push(entry);
+        for topic in topics {
+            let group = self.differences.iter().filter(|difference| difference.topic == topic);
+            let findings: Vec<_> =
+                group.map(|difference| (difference.message.clone(), difference.hint.as_str())).collect();
+            lines.extend(format_group(topic.label(), &findings, style));
         }
-        let mut lines = vec![style.heading(&heading)];
-        // Reserve one row for the count of omitted findings, and one for the shell prompt.
-        let mut rows = count_rows(&heading) + count_rows(ending) + 2;
-        for (shown, entry) in entries.iter().enumerate() {
-            rows += count_rows(entry);
-            if !is_verbose && rows > ROWS && shown > 0 {
-                let rest = plural((entries.len() - shown) as u64, "more finding");
-                lines.push(style.dim(format!("  {rest}, and all hints: add --verbose")));
-                break;
-            }
-            lines.push(entry.clone());
+        let next = if self.found.is_empty() {
+            "To add it, run the same command with add and the workload's name"
+        } else {
+            "Fix the problems marked with ! first"
+        };
+        lines.push(next.to_owned());
+        if !is_verbose && !self.differences.is_empty() {
+            lines.push(style.dim("For the differences that apply to most projects, add --verbose"));
         }
-        lines.push(ending.to_owned());
         lines.join("\n")
     }
 }
@@ -202,25 +198,40 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_obstacles_and_the_worst_differences_fill_one_screen() {
+    fn specific_findings_are_grouped_and_general_ones_need_verbose() {
         let mut preview = Preview::default();
         preview.found.push(finding("HOST_PORT_BUSY", "a port is busy".to_owned(), "Free it"));
-        for number in 0..30 {
-            let message = format!("difference {number} {}", "x".repeat(COLUMNS));
-            preview.differences.push(Difference {
-                kind: "warning",
-                services: Vec::new(),
-                message,
-                hint: "Mend it".into(),
-            });
+        for (topic, message, hint) in [
+            (Topic::General, "logs are limited", ""),
+            (Topic::Settings, "a is ignored", "Remove it"),
+            (Topic::Data, "b is copied", "Back it up"),
+            (Topic::Settings, "C is unset", "Set it"),
+            (Topic::Settings, "d is ignored", "Remove it"),
+        ] {
+            let message = message.to_owned();
+            let hint = hint.to_owned();
+            preview.differences.push(Difference { kind: "warning", services: Vec::new(), message, hint, topic });
         }
         let name = "shop".parse().unwrap();
         let short = preview.output(&name, false, Style::default());
-        assert!(count_rows(&short.human) <= ROWS && short.human.contains("add --verbose"), "{}", short.human);
-        assert_eq!(short.human.lines().nth(1), Some("  ! a port is busy (HOST_PORT_BUSY)"));
+        let expected = [
+            "shop cannot be added",
+            "  ! a port is busy (HOST_PORT_BUSY)",
+            "    Free it",
+            "  Data     - b is copied",
+            "             Back it up",
+            "  Settings - a is ignored",
+            "           - d is ignored",
+            "             Remove it",
+            "           - C is unset",
+            "             Set it",
+            "Fix the problems marked with ! first",
+            "For the differences that apply to most projects, add --verbose",
+        ];
+        assert_eq!(short.human, expected.join("\n"));
         assert_eq!(short.exit, Some(Kind::Failed));
-        assert_eq!(short.data["differences"].as_array().unwrap().len(), 30);
-        assert_eq!(preview.text(&name, true, Style::default()).matches("Mend it").count(), 30);
+        assert_eq!(short.data["differences"].as_array().unwrap().len(), 5);
+        assert!(preview.text(&name, true, Style::default()).contains("  General  - logs are limited"));
     }
 
     #[test]

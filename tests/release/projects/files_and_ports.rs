@@ -61,6 +61,54 @@ fn check_names_the_differences_on_one_screen_and_makes_nothing() {
 }
 
 #[test]
+fn check_shows_only_specific_findings_and_lists_unset_variables_together() {
+    let Some(bed) = bed() else { return };
+    let files = project(&bed, "volumes: ['/uploads'], command: [echo, '$A', '$B', '$C', '$D', '$E', '$F']");
+    let screen = |flags: &str| {
+        let line = format!("workload check {files} --service web --port 80 {flags}");
+        let output = bed.hosts.command(0, &line.split_whitespace().collect::<Vec<_>>()).output().unwrap();
+        String::from_utf8(output.stdout).unwrap()
+    };
+    let short = screen("");
+    for expected in ["empty string: A, B, C, D, E, F", "COMPOSE_ENV_FILES", "web: an update has a gap, because it has no"] {
+        assert_eq!(short.matches(expected).count(), 1, "{short}");
+    }
+    assert!(short.contains("Add that key") && !short.contains("docker inspect"), "{short}");
+    assert!(screen("--verbose").contains("docker inspect"));
+}
+
+#[test]
+fn the_error_for_env_file_names_the_variable_that_works() {
+    let Some(bed) = bed() else { return };
+    let variables = write(&bed, ".env.production", "STAGE=production\n");
+    let files = project(&bed, "environment: { STAGE: '${STAGE:?}' }");
+    let assert_rejected = |verb: &str| {
+        let error = workload(&bed, &format!("{verb} shop {files} --env-file .env.production"));
+        assert!(error.failed(3, "WORKLOAD_INVALID").contains("COMPOSE_ENV_FILES=.env.production"), "{verb}");
+    };
+    assert_rejected("check");
+    assert_rejected("add");
+    bed.engine(0).run(&format!("COMPOSE_ENV_FILES={variables} postroad workload add shop {files} --on ams-1 {SERVED}"));
+    assert_eq!(bed.engine(0).run("docker exec shop-web-1 sh -c 'echo $STAGE'"), "production");
+    assert_rejected("set");
+}
+
+#[test]
+fn a_project_on_the_hosts_network_can_be_updated_and_can_leave_that_network() {
+    let Some(bed) = bed() else { return };
+    let server = "ports: ['8090:8090'], stop_grace_period: 1s, command: [httpd, -f, -p, '8090', -h, /www]";
+    for (verb, keys) in [
+        ("add", "network_mode: host"),
+        ("set", "network_mode: host, environment: [STEP=2]"),
+        ("set", "environment: [STEP=3]"),
+    ] {
+        let files = project(&bed, &format!("{server}, {keys}"));
+        workload(&bed, &format!("{verb} shop {files} --on ams-1 --service web --port 8090 --prove-after 1")).done();
+    }
+    assert!(bed.engine(0).run("docker port shop-web-1").contains(":8090"));
+}
+
+#[test]
 fn a_writable_file_is_deployed_and_rolled_back_until_the_host_changes_its_copy() {
     let Some(bed) = bed() else { return };
     let engine = bed.engine(0);
@@ -94,6 +142,9 @@ fn a_mail_server_loses_only_the_port_of_the_ingress_and_hears_that_first() {
     let files = project(&bed, "ports: ['25:25', '993:993', '80:80'], volumes: ['./mail:/mail:z', './keys:/keys:Z']");
     let added = workload(&bed, &format!("add shop {files} {SERVED} --url http://mail.test"));
     assert!(added.json["warnings"][0].as_str().unwrap().contains("does not publish port 80"), "{}", added.text);
+    for warning in ["does publish port 25 of web, port 993 of web.", "FORWARDED_ALLOW_IPS=*"] {
+        assert!(added.json["warnings"].to_string().contains(warning), "{}", added.text);
+    }
     assert!(!added.text.contains("SELinux"), "{}", added.text);
     added.done();
     let binds = bed.engine(0).inspect("shop-web-1")["HostConfig"]["Binds"].to_string();

@@ -56,8 +56,24 @@ impl fmt::Display for Gap {
             Self::PublishedPort => f.write_str("it publishes a port, which only one container can have"),
             Self::FixedAddress => f.write_str("it has a fixed address or the host's network"),
             Self::SharedNamespace => f.write_str("it shares a namespace with another service"),
-            Self::WritableMount(path) => write!(f, "it may write to {path}"),
+            Self::WritableMount(path) => {
+                write!(f, "it has no deploy.update_config.order: {START_FIRST}, which would let two containers write to {path}")
+            }
             Self::NotAsked => write!(f, "it has no deploy.update_config.order: {START_FIRST}"),
+        }
+    }
+}
+
+impl Gap {
+    /// What the operator can change to get zero-downtime updates.
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn remedy(&self) -> &'static str {
+        match self {
+            Self::PublishedPort => "To avoid the downtime, replace its ports with --url or --from, and use start-first",
+            Self::FixedAddress => "To avoid the downtime, use a network without a fixed address, and start-first",
+            Self::SharedNamespace => "To avoid the downtime, give it its own namespaces, and use start-first",
+            Self::WritableMount(_) | Self::NotAsked => "Add that key if two containers can safely run at the same time",
         }
     }
 }

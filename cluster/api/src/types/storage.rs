@@ -10,12 +10,12 @@ use postroad_cluster::{
     id::Name,
     workload::{
         archivist::view::StrayLink,
-        container::{ContainerSpec, PinnedImage, mount::Mount},
+        container::{PinnedImage, mount::Mount},
         data::DataRoot,
     },
 };
-use serde::{Deserialize, Serialize, Serializer};
-use serde_json::{Value, json};
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
 
 /// The mounts of a container or a project. Volumes that are declared by its images may be missing from the list.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -168,16 +168,4 @@ pub struct Writer {
     pub source: String,
     /// Whether the container is running or the engine will start it automatically.
     pub is_live: bool,
-}
-
-/// Omits the fields that containers without mounts do not need, because an older command refuses to change a workload
-/// that has fields that it would drop.
-#[allow(clippy::ref_option, reason = "serde passes the field")]
-pub(super) fn sparse<S: Serializer>(containers: &Option<ContainerSpec>, serializer: S) -> Result<S::Ok, S::Error> {
-    let mut value = json!(containers);
-    if let Some(fields) = value.as_object_mut() {
-        let is_empty = |value: &Value| *value == json!([]) || *value == json!({});
-        fields.retain(|key, value| !["mounts", "mount_kinds", "host_uses"].contains(&key.as_str()) || !is_empty(value));
-    }
-    value.serialize(serializer)
 }

@@ -1,5 +1,7 @@
 //! JSON types for workloads.
 
+mod defaults;
+
 use std::{
     collections::{BTreeMap, BTreeSet},
     time::Duration,
@@ -22,7 +24,7 @@ use postroad_cluster::{
     },
 };
 use postroad_core::time::WallTime;
-use serde::{Deserialize, Serialize, Serializer};
+use serde::{Deserialize, Serialize};
 
 use crate::status::{
     certificate::CertificateStatus,
@@ -71,7 +73,7 @@ pub struct WorkloadSpec {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub prove_after_seconds: Option<u32>,
     /// The containers of a replica. If this is `None`, the replica is a process on the host.
-    #[serde(skip_serializing_if = "Option::is_none", serialize_with = "super::storage::sparse")]
+    #[serde(skip_serializing_if = "Option::is_none", serialize_with = "defaults::omit")]
     pub containers: Option<ContainerSpec>,
     /// The links and workloads that the containers reach by name, each with its port. A request may omit the port.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
@@ -92,7 +94,7 @@ pub struct WorkloadSpec {
     #[serde(skip_serializing_if = "is_default")]
     pub reserved: bool,
     /// The directories in which a process keeps data, and how data is copied to a standby.
-    #[serde(skip_serializing_if = "is_default", serialize_with = "without_earlier_seconds")]
+    #[serde(skip_serializing_if = "is_default", serialize_with = "defaults::omit")]
     pub data: DataSpec,
     /// The ages of the earlier copies that the standby keeps, if they differ from the default. This is not part of
     /// `data`, because an older node would silently drop it there.
@@ -102,16 +104,6 @@ pub struct WorkloadSpec {
     /// below format level 4.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub loopback: Option<bool>,
-}
-
-/// Omits `earlier_seconds`, because an older command refuses to change a workload that has an unknown field, even an
-/// empty one.
-fn without_earlier_seconds<S: Serializer>(data: &DataSpec, serializer: S) -> Result<S::Ok, S::Error> {
-    let mut value = serde_json::json!(data);
-    if let Some(fields) = value.as_object_mut() {
-        fields.remove("earlier_seconds");
-    }
-    value.serialize(serializer)
 }
 
 fn is_default<T: Default + PartialEq>(value: &T) -> bool {

@@ -51,22 +51,30 @@ pub(in crate::cli) fn stored(client: &Client, name: &Name) -> Result<Workload, F
     Ok(present::workload_to_change(client, name)?.0)
 }
 
+/// Returns the arguments that give a workload the same behavior on any cluster.
+pub(in crate::cli) fn portable_arguments(workload: &Workload) -> Vec<Argument> {
+    let mut spec = workload.spec.clone();
+    if images::uses_loopback_by_default(workload) {
+        spec.loopback = Some(true);
+    }
+    export(&spec)
+}
+
 /// Prepares the workload that a file describes, or returns `None` if the workload already matches it. Hosts may pull
 /// images, but nothing else changes. If `sends` is set, an image that no host can pull is built on or pushed from this
-/// machine.
+/// machine. `notes` receives the warnings that apply to a workload although it matches its file.
 pub(in crate::cli) fn prepare(
     context: &Context,
     name: &Name,
     source: &Source,
     before: Option<&Workload>,
     sends: bool,
+    notes: &mut Vec<String>,
 ) -> Result<Option<Prepared>, Failure> {
     let flags = Flags::from(source.given());
     let kept = before.map(|before| with_pins_of(context, before, source)).transpose()?.flatten();
     let resolve = |flags: &Flags| {
         let mut draft = Draft::declared(name, flags)?;
-        // Do not prompt for a newly effective `start-first`. The fleet's plan shows it, and confirming the plan covers
-        // it.
         images::resolve(context, &mut draft, flags, before, true).map(|update| (draft, update))
     };
     let (mut draft, mut update) = match kept.map_or_else(|| resolve(&flags), Ok) {
@@ -90,6 +98,9 @@ pub(in crate::cli) fn prepare(
         new.pinned_on = old.pinned_on;
     }
     let differs = compared != before.spec || draft.definition_base64.is_some();
+    if !differs {
+        notes.extend(draft.warnings.iter().filter(|warning| warning.starts_with(images::START_FIRST_IGNORED)).cloned());
+    }
     Ok(differs.then(|| Prepared { draft, before: Some(before.clone()), update, flags }))
 }
 
@@ -115,6 +126,9 @@ fn define(
     let origin = update::origin(&client, before)?;
     let tool = Tool::new(context.load_config()?.config.workload.compose).afar(is_afar(&client));
     let (mut description, _) = context.block_on(async { Ok(tool.read_project(&flags.compose(), &origin).await) })?;
+    if !origin.follows_start_first {
+        images::settle_start_first(draft, &mut description, flags, false)?;
+    }
     mounts::store_configs(context, &mut description, draft, Some(before), None)?;
     draft.define(&description, flags, service_with_port)?;
     Ok((description, origin))

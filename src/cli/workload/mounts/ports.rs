@@ -12,10 +12,10 @@ use postroad_client::{
 };
 use postroad_cluster::{
     id::Name,
-    printable::some,
+    printable::{printable, some},
     workload::container::{ContainerSpec, mount::HostUse},
 };
-use postroad_services::workload::docker::definition::without_ports;
+use postroad_services::workload::docker::definition::{outline, without_ports};
 
 /// Removes the ports that the node's ingress uses from a definition, and returns a warning. An existing workload that
 /// has published no ports continues to publish none, because its other ports may not be meant to be exposed.
@@ -38,9 +38,35 @@ pub(super) fn leave_out_ingress(
         )));
     }
     *definition = without;
+    let warning = format!("the project does not publish {numbers}, which the ingress of {node} uses");
+    let others = if before.is_none() { list_published(definition) } else { Vec::new() };
+    if others.is_empty() {
+        return Ok(Some(format!("{warning}. Requests reach the workload through --url")));
+    }
     Ok(Some(format!(
-        "the project does not publish {numbers}, which the ingress of {node} has; requests reach the workload by --url"
+        "{warning}, but it does publish {}. Release 0.3.0 published no port in this case. To keep a port private, \
+         remove it from the Compose file or bind it to 127.0.0.1",
+        printable(&others.join(", "))
     )))
+}
+
+/// Describes each port that a project publishes, including those whose number the engine chooses.
+fn list_published(definition: &Definition) -> Vec<String> {
+    let outline = outline(definition);
+    let services = outline["services"].as_object().into_iter().flatten();
+    let mut all = Vec::new();
+    for (name, service) in services.filter(|(_, service)| service["network_mode"] != "host") {
+        for port in service["ports"].as_array().into_iter().flatten() {
+            let place = match (port["host_ip"].as_str(), port["published"].as_str()) {
+                (Some(ip), Some(number)) => format!("{ip}:{number}"),
+                (None, Some(number)) => format!("port {number}"),
+                (_, None) => format!("a random port for {}", port["target"]),
+            };
+            all.push(format!("{place} of {name}"));
+        }
+    }
+    all.dedup();
+    all
 }
 
 fn list_numbers(ports: &BTreeSet<u16>) -> String {

@@ -6,17 +6,14 @@ use postroad_api::types::{
 };
 use postroad_cluster::{
     printable::some,
-    workload::{
-        container::mount::{HostUse, Mount, MountKind},
-        ingress::Ingress,
-    },
+    workload::container::mount::{HostUse, Mount, MountKind},
 };
 use postroad_core::collect::Collect as _;
 use serde::Serialize;
 use serde_json::Value;
 
 use super::super::check::{
-    FORWARDED_HEADERS,
+    forwarded,
     stored::{has_mount, updates_elsewhere, why_renewed},
 };
 
@@ -28,22 +25,56 @@ pub(super) struct Difference {
     pub(super) services: Vec<String>,
     pub(super) message: String,
     pub(super) hint: String,
+    #[serde(skip)]
+    pub(super) topic: Topic,
+}
+
+/// The groups of the text output, most serious first.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Topic {
+    Ports,
+    Data,
+    Settings,
+    Requests,
+    Updates,
+    /// Rules that apply to nearly every project and need no action.
+    General,
+}
+
+impl Topic {
+    pub(super) const fn label(self) -> &'static str {
+        match self {
+            Self::Ports => "Ports",
+            Self::Data => "Data",
+            Self::Settings => "Settings",
+            Self::Requests => "Requests",
+            Self::Updates => "Updates",
+            Self::General => "General",
+        }
+    }
 }
 
 #[derive(Default)]
 struct Differences(Vec<Difference>);
 
 impl Differences {
-    fn add(&mut self, kind: &'static str, message: &str, hint: &str) {
-        self.0.push(Difference { kind, services: Vec::new(), message: message.to_owned(), hint: hint.to_owned() });
+    fn add(&mut self, topic: Topic, kind: &'static str, message: &str, hint: &str) {
+        let message = message.to_owned();
+        self.0.push(Difference { kind, services: Vec::new(), message, hint: hint.to_owned(), topic });
     }
 
     /// Adds a difference for these services, if there are any. The message is prefixed with their names.
-    fn add_for(&mut self, kind: &'static str, services: Vec<String>, message: &str, hint: &str) {
+    fn add_for(&mut self, topic: Topic, kind: &'static str, services: Vec<String>, message: &str, hint: &str) {
         if !services.is_empty() {
             let message = format!("{}: {message}", some(&services));
-            self.0.push(Difference { kind, services, message, hint: hint.to_owned() });
+            self.0.push(Difference { kind, services, message, hint: hint.to_owned(), topic });
         }
+    }
+
+    /// Adds a warning of `add`. Its first sentence is the finding, and the rest is the remedy.
+    fn add_warning(&mut self, topic: Topic, kind: &'static str, warning: &str) {
+        let (message, hint) = warning.split_once(". ").unwrap_or((warning, ""));
+        self.add(topic, kind, message, hint);
     }
 }
 
@@ -93,12 +124,12 @@ impl Project<'_> {
         for warning in self.warnings {
             let is_about_ports = warning.contains("AVAILABILITY_HOST_PORTS_NOT_REPLICATED");
             if !is_about_ports && Some(warning.as_str()) != self.port_warning {
-                all.add("warning", warning, "");
+                all.add_warning(Topic::Settings, "warning", warning);
             }
         }
         self.add_visitors(&mut all);
         all.add(
-            "compose-up",
+            Topic::General, "compose-up",
             "the node stops containers that docker compose up or run creates in place of its own",
             "Update it with workload set. docker exec, stop and start work while the workload runs",
         );
@@ -146,11 +177,11 @@ impl Project<'_> {
 
     fn add_ports(&self, all: &mut Differences) {
         if let Some(warning) = self.port_warning {
-            all.add("ports", warning, "");
+            all.add_warning(Topic::Ports, "ports", warning);
         }
         if !self.spec.containers.as_ref().is_some_and(|containers| containers.host_uses.contains(&HostUse::Ports)) {
             all.add_for(
-                "ports",
+                Topic::Ports, "ports",
                 self.select(|_, service| has_ports(service)),
                 "ports are not published, since the project may change its host",
                 "Reach it by --url or --from, or name one node with --on",
@@ -162,19 +193,19 @@ impl Project<'_> {
         let Some((why, hint)) = self.why_renewed() else {
             if self.awaits_relays {
                 let message = "with three relays it gets a lease; a reboot then loses files outside volumes";
-                all.add("lease-later", message, "To keep its containers, do without failover: one --on NODE");
+                all.add(Topic::Data, "lease-later", message, "To keep its containers, do without failover: one --on NODE");
             }
             return;
         };
         let message = format!("a reboot, a stop or a restart of the engine loses files outside volumes, since {why}");
-        all.add("files-lost", &message, hint);
+        all.add(Topic::Data, "files-lost", &message, hint);
         all.add_for(
-            "runs-again",
+            Topic::Data, "runs-again",
             self.select(|name, service| self.may_finish(name, service) && self.is_forgotten(name, service)),
             "a run that has finished is repeated in each new replica",
             "Make a seed or a migration safe to repeat",
         );
-        all.add("stop-ends", "docker stop and restart: \"no\" hold only until the next replica", "");
+        all.add(Topic::General, "stop-ends", "docker stop and restart: \"no\" hold only until the next replica", "");
     }
 
     fn add_files(&self, all: &mut Differences) {
@@ -185,37 +216,35 @@ impl Project<'_> {
         let copied = relative(MountKind::Data);
         if !copied.is_empty() {
             let message = format!("{copied}: containers use a copy in the node's data directory");
-            all.add("copied", &message, "Point backup scripts there, or mount an absolute path of the host");
+            all.add(Topic::Data, "copied", &message, "Point backup scripts there, or mount an absolute path of the host");
         }
         let stored = relative(MountKind::Config);
         if !stored.is_empty() {
-            all.add("stored", &format!("{stored}: an edit counts only after workload set --compose"), "");
+            all.add(Topic::Data, "stored", &format!("{stored}: containers use a stored copy, and do not see later edits"), "Deploy each edit with workload set --compose");
         }
         let former = self.outline["name"].as_str().unwrap_or_default();
         if former != self.name {
             let message = format!("containers, networks and volumes are named after {}, not {former}", self.name);
-            all.add("project-name", &message, "Give the workload the project's name, or adopt the running project");
+            all.add(Topic::Settings, "project-name", &message, "Give the workload the project's name, or adopt the running project");
         }
     }
 
     fn add_visitors(&self, all: &mut Differences) {
         let addresses: Vec<&str> = self.spec.from.values().map(String::as_str).collect();
-        if !addresses.iter().any(|text| Ingress::is_http(text)) {
+        if !forwarded::has_urls(self.spec) {
             return;
         }
-        let trusting =
-            self.select(|name, service| self.is_main(name) && !service["environment"]["FORWARDED_ALLOW_IPS"].is_null());
         if !self.has_level_4 {
-            all.add("loopback", "visitors come from 127.0.0.1, which a server may trust", "Upgrade all nodes first");
-        } else if trusting.is_empty() && !self.spec.program.environment.contains_key("FORWARDED_ALLOW_IPS") {
-            all.add("forwarded", FORWARDED_HEADERS, "A trusted proxy's address, such as the gateway, will not match");
+            all.add(Topic::Requests, "loopback", "visitors come from 127.0.0.1, which a server may trust", "Upgrade all nodes first");
+        } else if !forwarded::is_configured(self.spec, self.outline) {
+            all.add(Topic::Requests, "forwarded", forwarded::EFFECT, forwarded::REMEDY);
         }
         let has_address = |name: &str| {
             let option = format!("service={name}");
             addresses.iter().flat_map(|text| text.split([' ', '#'])).any(|part| part == option)
         };
         all.add_for(
-            "no-address",
+            Topic::Requests, "no-address",
             self.select(|name, service| has_ports(service) && !self.is_main(name) && !has_address(name)),
             "no URL leads there",
             "If it serves HTTP, add --url 'https://NAME#service=SERVICE#port=PORT'",
@@ -224,7 +253,7 @@ impl Project<'_> {
 
     fn add_gaps(&self, all: &mut Differences) {
         if updates_elsewhere(self.spec) {
-            all.add("two-replicas", "two replicas can run at once, on different hosts", "--mode strict rules that out");
+            all.add(Topic::Updates, "two-replicas", "two replicas can run at once, on different hosts", "--mode strict rules that out");
             return;
         }
         let can_overlap = self.has_level_4 && !self.has_podman;
@@ -236,15 +265,15 @@ impl Project<'_> {
             match gap {
                 None if can_overlap => overlapping.push(name),
                 Some(gap) if can_overlap && (asks || self.is_main(&name)) => {
-                    all.add_for("gap", vec![name], &format!("an update has a gap, because {gap}"), "");
+                    all.add_for(Topic::Updates, "gap", vec![name], &format!("an update has a gap, because {gap}"), gap.remedy());
                 }
                 // Compose also stops each service to update it, so only report this if an overlap was requested.
                 _ if asks => stopping.push(name),
                 _ => {}
             }
         }
-        all.add_for("gap", stopping, "an update has a gap, since an overlap needs Docker and format level 4", "");
-        all.add_for("overlap", overlapping, "an update runs the old and the new container side by side", "");
+        all.add_for(Topic::Updates, "gap", stopping, "an update has a gap, since an overlap needs Docker and format level 4", "Run it on Docker, and upgrade all nodes");
+        all.add_for(Topic::Updates, "overlap", overlapping, "an update runs the old and the new container side by side", "If that is unsafe, use --mode strict and remove start-first");
     }
 
     fn add_restarts(&self, all: &mut Differences) {
@@ -254,14 +283,17 @@ impl Project<'_> {
             !always_returns(service) && !is_one_off(service) && !stays_down
         };
         all.add_for(
-            "returns",
+            Topic::General, "returns",
             self.select(returns),
             "until finished, restarted after a reboot, and without a policy after a crash",
             "restart: \"no\" keeps a service down that nothing needs",
         );
+        let finishing = self.select(|name, service| self.may_finish(name, service) && !self.is_forgotten(name, service));
+        // A server without a restart policy could finish too, but only a one-off service is expected to.
+        let has_one_off = finishing.iter().any(|name| is_one_off(&self.outline["services"][name]));
         all.add_for(
-            "finished",
-            self.select(|name, service| self.may_finish(name, service) && !self.is_forgotten(name, service)),
+            if has_one_off { Topic::Updates } else { Topic::General }, "finished",
+            finishing,
             "after an exit with 0, run again only if changed, or on new volumes",
             "To run it again: docker start",
         );
@@ -270,28 +302,28 @@ impl Project<'_> {
             check.is_object() && check["disable"] != true && check["test"][0] != "NONE"
         };
         let checked = self.select(|_, service| is_checked(service) && !is_one_off(service));
-        all.add_for("unhealthy", checked, "restarted after turning unhealthy and staying so", "");
+        all.add_for(Topic::General, "unhealthy", checked, "restarted after turning unhealthy and staying so", "");
     }
 
     fn add_details(&self, all: &mut Differences) {
         let dependent = self.select(|_, service| service["depends_on"].as_object().is_some_and(|all| !all.is_empty()));
-        all.add_for("order", dependent, "a start after a reboot waits for depends_on", "");
+        all.add_for(Topic::General, "order", dependent, "a start after a reboot waits for depends_on", "");
         if !self.spec.program.environment.is_empty() && self.select(|_, _| true).len() > 1 {
             let hint = "Put a variable of one service into the Compose file";
-            all.add("variables", "--env goes to every service, and a change replaces them all", hint);
+            all.add(Topic::Settings, "variables", "--env goes to every service, and a change replaces them all", hint);
         }
         if self.has_podman {
-            all.add("names", "on Podman, containers lack Compose's names and the project's label", "");
+            all.add(Topic::Settings, "names", "on Podman, containers lack Compose's names and the project's label", "Use workload exec and workload logs instead of Compose's commands");
         } else {
             let unbounded = self.select(|_, service| service["logging"].is_null());
-            all.add_for("logs", unbounded, "Docker keeps 30 MB of the log", "Set logging for more");
+            all.add_for(Topic::General, "logs", unbounded, "Docker keeps 30 MB of the log", "Set logging for more");
         }
         if !self.has_level_4 {
-            all.add("networks", "each replica has networks of its own, with other names", "");
+            all.add(Topic::Settings, "networks", "each replica has networks of its own, with other names", "Upgrade all nodes first");
         }
         let hint = "The node applies the restart rules, so after a reboot nothing starts without it";
-        all.add("inspect", "docker inspect shows the restart policy no, and a mount at /run/postroad", hint);
-        all.add("labels", "the labels config_files and working_dir are not your files'", "");
+        all.add(Topic::General, "inspect", "docker inspect shows the restart policy no, and a mount at /run/postroad", hint);
+        all.add(Topic::General, "labels", "the labels config_files and working_dir are not your files'", "");
     }
 }
 
@@ -344,7 +376,7 @@ mod tests {
             if has("url") {
                 spec.from.insert("a".to_owned(), "https://shop.test".to_owned());
             }
-            let warnings = if has("clash") { vec!["port 80".to_owned(), "other".to_owned()] } else { Vec::new() };
+            let warnings = if has("clash") { vec!["port 80. Use --url".to_owned(), "other. Fix it".to_owned()] } else { Vec::new() };
             let project = Project {
                 name: if has("renamed") { "store" } else { "shop" },
                 spec: &spec,
@@ -357,7 +389,9 @@ mod tests {
                 warnings: &warnings,
             };
             let mut named = Vec::new();
-            for Difference { kind, services, .. } in project.differences() {
+            for Difference { kind, services, hint, topic, .. } in project.differences() {
+                assert!(topic == Topic::General || !hint.is_empty(), "{kind} has no remedy");
+                assert!(topic == Topic::General || !ALWAYS.contains(&kind), "{kind} is not specific");
                 if !ALWAYS.contains(&kind) {
                     named.push(format!("{kind}:{}", services.join(",")).trim_end_matches(':').to_owned());
                 }

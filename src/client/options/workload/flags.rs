@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use postroad_api::{Failure, types::WorkloadSpec};
 use postroad_cluster::{
     id::Name,
+    printable::printable,
     workload::{
         WorkloadKind,
         check_plan::CheckSpec,
@@ -198,6 +199,16 @@ impl Flags {
     /// Rejects flags that are invalid for the workload.
     pub fn check(&self, name: &Name, spec: &WorkloadSpec) -> Result<(), Failure> {
         self.check_kind(name, spec.kind())?;
+        // The cluster rejects this too, but Compose may fail first because the file's variables are missing.
+        if let Some(file) = spec.process.env_file.as_ref().filter(|_| WorkloadKind::new(spec.kind()).has_services()) {
+            let message = format!("--env-file applies only to processes, and {name} is a Compose project");
+            let hint = format!(
+                "To have Compose read that file instead of .env, remove the option and set COMPOSE_ENV_FILES={} in \
+                 the command's environment",
+                printable(file)
+            );
+            return Err(Failure::refused("WORKLOAD_INVALID", message).hint(hint));
+        }
         let Some(run) = self.0.one("run") else { return Ok(()) };
         if spec.containers.is_some() {
             return Ok(());

@@ -12,6 +12,7 @@ use postroad_core::collect::Collect;
 use serde_json::{Value, json};
 
 use super::{
+    messages,
     origin::{self, PROFILES},
     project,
     tool::{INSTALL, Tool, ToolError, option},
@@ -84,13 +85,18 @@ impl Source<'_> {
     pub(super) async fn model(&self, found: &mut Description, options: &[&str]) -> Option<Value> {
         let read = self.canonical(self.words(&self.files, options), "").await;
         let (model, warnings) = read.map_err(|error| self.refuse(found, error)).ok()?;
-        for warning in warnings {
-            let hint = if warning.contains("variable is not set") {
-                "Set the variable in the project's .env file, or write $$ for a dollar sign"
+        let mut unset = Vec::new();
+        for warning in &warnings {
+            if let Some(name) = messages::unset_variable(warning) {
+                unset.push(name);
             } else {
-                "See it in full with: docker compose config"
-            };
-            found.warn(COMPOSE_WARNING, format!("the Compose tool warns: {warning}"), hint);
+                let hint = "See it in full with: docker compose config";
+                found.warn(COMPOSE_WARNING, format!("the Compose tool warns: {warning}"), hint);
+            }
+        }
+        if !unset.is_empty() {
+            let hint = "Set them in .env or in a file named by COMPOSE_ENV_FILES, or write $$ for a dollar sign";
+            found.warn(COMPOSE_WARNING, format!("unset variables default to an empty string: {}", unset.join(", ")), hint);
         }
         Some(model)
     }

@@ -54,6 +54,11 @@ pub(super) fn warnings(errors: &str) -> Vec<String> {
     warnings
 }
 
+/// Returns the name of the variable if a warning reports that it is not set.
+pub(super) fn unset_variable(warning: &str) -> Option<&str> {
+    Some(warning.strip_prefix("The \"")?.split_once("\" variable is not set")?.0)
+}
+
 /// Truncates a message at the first quoted string that is not a name.
 fn without_values(message: &str) -> String {
     let mut at = 0;
@@ -119,5 +124,6 @@ mod tests {
     fn each_warning_is_given_once() {
         let expected = "The \"NOPE\" variable is not set. Defaulting to a blank string";
         assert_eq!(warnings(&format!("{UNSET}\n Network a Creating\n{UNSET}\n")), [expected]);
+        assert_eq!(unset_variable(expected), Some("NOPE"));
     }
 }

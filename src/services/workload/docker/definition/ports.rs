@@ -25,21 +25,26 @@ use crate::workload::docker::{
 /// How long to wait for the engine to release the ports of a replica that has just moved away.
 const RELEASE_WAIT: Duration = Duration::from_secs(2);
 
+const IN_USE: &str = "another program has that port";
+
 /// Parses a published address, or returns `None` if the engine chooses the port.
 pub(super) fn address(ip: &Value, port: &Value) -> Option<SocketAddr> {
     let port = text(port).parse().ok().or_else(|| port.as_u64()?.try_into().ok()).filter(|port| *port != 0)?;
     Some(SocketAddr::new(text(ip).parse().unwrap_or(IpAddr::V4(Ipv4Addr::UNSPECIFIED)), port))
 }
 
-/// Returns the published addresses. The flag is `true` for UDP.
+/// Returns the published addresses. The flag is `true` for UDP. The engine ignores the `ports` of a container on the
+/// host's network.
 pub(super) fn published(contents: &Contents) -> Vec<(SocketAddr, bool)> {
     match contents {
         Contents::Project(project) => {
-            let ports = project.services.values().flat_map(|service| items(member(service, "ports")));
+            let services = project.services.values().filter(|service| member(service, "network_mode") != "host");
+            let ports = services.flat_map(|service| items(member(service, "ports")));
             ports
                 .filter_map(|port| Some((address(&port["host_ip"], &port["published"])?, port["protocol"] == "udp")))
                 .collect()
         }
+        Contents::Container(cloned) if member(&cloned.host, "NetworkMode") == "host" => Vec::new(),
         Contents::Container(cloned) => {
             let ports = members(member(&cloned.host, "PortBindings"));
             let all = ports
@@ -57,7 +62,7 @@ fn try_bind(address: SocketAddr, is_udp: bool) -> Option<(&'static str, &'static
         Socket::new(Domain::for_address(address), if is_udp { Type::DGRAM } else { Type::STREAM }, None).ok()?;
     socket.set_reuse_address(!is_udp).ok()?;
     match socket.bind(&address.into()).err()?.kind() {
-        ErrorKind::AddrInUse => Some(("another program has that port", "Free it")),
+        ErrorKind::AddrInUse => Some((IN_USE, "Free it")),
         ErrorKind::AddrNotAvailable => Some(("it lacks that address", "Give it the address")),
         _ => None,
     }
@@ -83,13 +88,17 @@ pub(crate) async fn find_busy(
 }
 
 fn list_busy(containers: &Value, workload: &Name, ports: &[(SocketAddr, bool)]) -> Vec<(SocketAddr, String)> {
+    let is_own = |container: &Value| container["Labels"][WORKLOAD] == workload.as_str();
+    // The engine lists no ports for a container on the host's network, so such a container may hold any port.
+    let uses_host_network =
+        items(containers).iter().any(|container| is_own(container) && container["HostConfig"]["NetworkMode"] == "host");
     let mut busy = Vec::new();
     for &(address, is_udp) in ports {
         let Some((why, _)) = try_bind(address, is_udp) else { continue };
         let is_same = |port: &Value| port["PublicPort"] == address.port() && (port["Type"] == "udp") == is_udp;
         let holders: Vec<&Value> =
             items(containers).iter().filter(|container| items(&container["Ports"]).iter().any(is_same)).collect();
-        if holders.iter().any(|holder| holder["Labels"][WORKLOAD] == workload.as_str()) {
+        if holders.iter().copied().any(is_own) || (holders.is_empty() && why == IN_USE && uses_host_network) {
             continue;
         }
         let why = match holders.first() {
@@ -132,7 +141,11 @@ mod tests {
             let ports = json!([{ "PublicPort": address.port(), "Type": "tcp" }]);
             json!([{ "Names": ["/mail"], "Labels": { WORKLOAD: workload }, "Ports": ports }])
         };
+        let on_host_network =
+            |workload: &str| json!([{ "Labels": { WORKLOAD: workload }, "HostConfig": { "NetworkMode": "host" } }]);
         for (containers, expected) in [
+            (on_host_network("shop"), None),
+            (on_host_network("other"), Some("another program has that port")),
             (json!([]), Some("another program has that port")),
             (held_by("other"), Some("the container mail has that port")),
             (held_by("shop"), None),

@@ -1,0 +1,62 @@
+//! Warns that a server in a container may ignore `X-Forwarded-Proto`, because requests do not come from 127.0.0.1.
+
+use data_encoding::BASE64;
+use postroad_api::{
+    Failure, endpoint,
+    types::{Definition, Workload, WorkloadSpec},
+};
+use postroad_client::{Client, plan::draft::Draft};
+use postroad_cluster::workload::ingress::Ingress;
+use postroad_core::level::Level;
+use postroad_services::workload::docker::definition::outline;
+use serde_json::Value;
+
+const VARIABLE: &str = "FORWARDED_ALLOW_IPS";
+
+pub(in crate::cli::workload) const EFFECT: &str =
+    "requests do not come from 127.0.0.1, so a server such as gunicorn or uvicorn ignores X-Forwarded-Proto and sees http";
+
+/// The server has to trust any address, because container IPs change.
+pub(in crate::cli::workload) const REMEDY: &str = "Set FORWARDED_ALLOW_IPS=* in its environment, or use --loopback on";
+
+pub(in crate::cli::workload) fn has_urls(spec: &WorkloadSpec) -> bool {
+    spec.from.values().any(|addresses| Ingress::is_http(addresses))
+}
+
+/// Whether the main service has the variable that gunicorn and uvicorn read. `outline` describes its project, if any.
+pub(in crate::cli::workload) fn is_configured(spec: &WorkloadSpec, outline: &Value) -> bool {
+    let service = spec.containers.as_ref().map_or("", |containers| containers.service.as_str());
+    spec.program.environment.contains_key(VARIABLE) || !outline["services"][service]["environment"][VARIABLE].is_null()
+}
+
+/// Adds the warning to a draft that gives containers their first URL.
+pub(in crate::cli::workload) fn warn(
+    client: &Client,
+    draft: &mut Draft,
+    before: Option<&Workload>,
+) -> Result<(), Failure> {
+    let spec = &draft.spec;
+    let is_first = has_urls(spec) && !before.is_some_and(|before| has_urls(&before.spec));
+    if !is_first || spec.containers.is_none() || spec.loopback.is_some() {
+        return Ok(());
+    }
+    let avoids_loopback = match before {
+        Some(before) => before.status.as_ref().is_some_and(|status| status.loopback == Some(false)),
+        None => avoids_loopback_by_default(client)?,
+    };
+    if avoids_loopback && !is_configured(spec, &outline_of(draft)) {
+        draft.warnings.push(format!("{EFFECT}. {REMEDY}"));
+    }
+    Ok(())
+}
+
+/// Whether a workload that is added now gets its connections from an address other than 127.0.0.1.
+pub(in crate::cli::workload) fn avoids_loopback_by_default(client: &Client) -> Result<bool, Failure> {
+    Ok(client.call(endpoint::NODE_LIST.request())?.0.level >= Level(4))
+}
+
+/// The name and services of a draft's new definition, or null if it has none.
+pub(in crate::cli::workload) fn outline_of(draft: &Draft) -> Value {
+    let encoded = draft.definition_base64.as_deref().unwrap_or_default();
+    outline(&Definition(BASE64.decode(encoded.as_bytes()).unwrap_or_default()))
+}
