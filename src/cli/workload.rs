@@ -380,7 +380,9 @@ impl Command {
             Verb::Adopt { workload, which, flags, yes, detach } => {
                 adopt::adopt(context, workload, which, &flags.flags(), *yes, *detach)
             }
-            Verb::Set { workload, flags, yes, dry_run: true, .. } => dry_run::set(context, workload, &flags.flags(), *yes),
+            Verb::Set { workload, flags, yes, dry_run: true, .. } => {
+                dry_run::set(context, workload, &flags.flags(), *yes)
+            }
             Verb::Set { workload, flags, yes, following, dry_run: false } => {
                 change::set(context, workload, &flags.flags(), *yes, following)
             }

@@ -25,7 +25,9 @@ use postroad_core::time::MonotonicTime;
 use postroad_transport::network::{Pending, TcpStream};
 use serde::{Deserialize, Serialize};
 
-use super::engine::{Container, ContainerPlan, ContainerState, EngineError, EngineFuture, ExecOutput, Gate, WakeFuture};
+use super::engine::{
+    Container, ContainerPlan, ContainerState, EngineError, EngineFuture, ExecOutput, Gate, WakeFuture,
+};
 
 /// The engine API that manages a project's services individually. Every call is idempotent.
 pub trait ProjectEngine: Send + Sync + fmt::Debug {

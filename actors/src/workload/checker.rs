@@ -107,7 +107,12 @@ async fn inspect(node: &NodeContext, replica: &RunningReplica, timeout: Duration
 }
 
 /// To confirm an update, this also runs the main service's own check, because the engine's result may be older.
-async fn ask_engine(node: &NodeContext, replica: &RunningReplica, timeout: Duration, is_confirming: bool) -> Result<(), Miss> {
+async fn ask_engine(
+    node: &NodeContext,
+    replica: &RunningReplica,
+    timeout: Duration,
+    is_confirming: bool,
+) -> Result<(), Miss> {
     inspect(node, replica, timeout).await?;
     let Some(project) = replica.project().filter(|_| is_confirming) else { return Ok(()) };
     if project.repeat_own_check().await? {

@@ -94,7 +94,13 @@ impl Change {
 
 /// Returns the additions and changes needed to match the files. Removals are not included, and the order is not final.
 /// `warnings` receives the warnings about workloads that do not change.
-pub(super) fn find(context: &Context, files: &Files, cluster: &Cluster, sends: bool, warnings: &mut Vec<String>) -> Result<Vec<Change>, Failure> {
+pub(super) fn find(
+    context: &Context,
+    files: &Files,
+    cluster: &Cluster,
+    sends: bool,
+    warnings: &mut Vec<String>,
+) -> Result<Vec<Change>, Failure> {
     let mut changes = Vec::new();
     let mut errors = missing(files, cluster);
     if let Some(source) = &files.cluster {

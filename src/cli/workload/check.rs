@@ -87,7 +87,9 @@ pub(super) fn report(workload: &Workload) -> Report {
         None => {}
     }
     promises.extend(order_of_services(workload));
-    if forwarded::has_urls(&workload.spec) && workload.status.as_ref().is_some_and(|status| status.loopback == Some(false)) {
+    if forwarded::has_urls(&workload.spec)
+        && workload.status.as_ref().is_some_and(|status| status.loopback == Some(false))
+    {
         promises.push(format!("{}. {}", forwarded::EFFECT, forwarded::REMEDY));
     }
     let anchor =

@@ -91,7 +91,8 @@ fn check_storage(context: &Context, draft: &mut Draft) -> Result<Vec<String>, Fa
     let settled = &draft.mounts;
     mounts::ports::require_free(&context.client()?, &draft.name, settled)?;
     let moved = settled.changed.iter().map(|change| format!("! {change}; the old data stays, and is not copied"));
-    let refilled = settled.refills.iter().map(|refill| format!("~ the changed files are deployed to {}", refill.source));
+    let refilled =
+        settled.refills.iter().map(|refill| format!("~ the changed files are deployed to {}", refill.source));
     let lines = moved.chain(refilled).collect();
     draft.is_preview = true;
     mounts::provide(context, draft, true)?;

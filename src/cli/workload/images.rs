@@ -81,7 +81,9 @@ pub(super) fn resolve(
         if draft.is_preview && !built.is_empty() {
             description.images.retain(|service, _| !built.contains(service));
             let built = printable(&some(&built)).into_owned();
-            draft.warnings.push(format!("{built}: the image is built, so its volumes were not checked. Add the project with --build"));
+            draft.warnings.push(format!(
+                "{built}: the image is built, so its volumes were not checked. Add the project with --build"
+            ));
         }
         project = Some(description);
     } else if let Some(image) = flags.image()

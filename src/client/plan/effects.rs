@@ -72,9 +72,7 @@ mod tests {
             ("a b", "b", Policy::STRICT, "it moves off a; it stops 1 replica"),
             ("a b", "b c", replicas(2), "it moves off a"),
         ] {
-            let replica = |node| {
-                json!({ "node": node, "epoch": 1, "since": 0, "is_old": false, "usage": ReplicaUsage::default() })
-            };
+            let replica = |node| json!({ "node": node, "epoch": 1, "since": 0, "is_old": false, "usage": ReplicaUsage::default() });
             let copies: Vec<Value> = running.split(' ').map(replica).collect();
             let old = WorkloadSpec { policy: replicas(copies.len() as u32), ..WorkloadSpec::default() };
             let status = json!({

@@ -53,7 +53,8 @@ fn changed_services(old: &WorkloadSpec, new: &WorkloadSpec, redefined: &BTreeSet
     let is_for_all = ends_replica(old, new) || old.program.environment != new.program.environment;
     for (name, image) in &containers.images {
         let Some(old_image) = old_containers.images.get(name) else { continue };
-        let signal = |spec: &WorkloadSpec, main: &str| spec.process.stop_signal.filter(|_| main.is_empty() || main == name);
+        let signal =
+            |spec: &WorkloadSpec, main: &str| spec.process.stop_signal.filter(|_| main.is_empty() || main == name);
         let has_other_signal = signal(old, &old_containers.service) != signal(new, &containers.service);
         let has_other_mounts = !mounts(old_containers, name).runs_like(&mounts(containers, name));
         let has_other_secrets = secrets(old, Some(name.as_str())) != secrets(new, Some(name.as_str()));
@@ -212,7 +213,11 @@ mod tests {
             (
                 &old,
                 "db",
-                vec!["! db has a gap, because it has no deploy", "! worker has a gap, because it restarts with db", "! zipper has a gap, because it restarts with worker"],
+                vec![
+                    "! db has a gap, because it has no deploy",
+                    "! worker has a gap, because it restarts with db",
+                    "! zipper has a gap, because it restarts with worker",
+                ],
             ),
             (&with_variable, "", vec!["! db", "~ migrate", "! proxy", "~ web", "! worker", "! zipper"]),
         ] {

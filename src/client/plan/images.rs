@@ -378,7 +378,12 @@ fn follow_pull_policy(
 }
 
 /// Warns if an image did not change because the host has a tag for it, so that its registry was not asked.
-fn stale_tag(client: &Client, host: &EngineHost, reference: &str, image: &PinnedImage) -> Result<Option<String>, Failure> {
+fn stale_tag(
+    client: &Client,
+    host: &EngineHost,
+    reference: &str,
+    image: &PinnedImage,
+) -> Result<Option<String>, Failure> {
     if image.upstream.is_none() || reference.contains('@') {
         return Ok(None);
     }

@@ -10,7 +10,11 @@ use postroad_api::{
         comparison::{Comparison, Difference, KeyChange, Origin},
     },
 };
-use postroad_cluster::{id::Name, printable::printable, workload::{WorkloadKind, container::ContainerSpec}};
+use postroad_cluster::{
+    id::Name,
+    printable::printable,
+    workload::{WorkloadKind, container::ContainerSpec},
+};
 use postroad_core::collect::Collect;
 
 use super::{draft::Draft, effects, gaps, jobs};
@@ -111,7 +115,8 @@ impl Update {
         if draft.definition_base64.is_some() || before.spec.template().needs_rollout_to(&new.template()) {
             let mut has_free_node = false;
             if WorkloadKind::new(new.kind()).has_services() {
-                let services = compare(client, &draft.name, draft.definition_base64.clone().unwrap_or_default())?.services;
+                let services =
+                    compare(client, &draft.name, draft.definition_base64.clone().unwrap_or_default())?.services;
                 let hosts = jobs::engines(client)?.hosts;
                 has_free_node = gaps::may_surge(new, &hosts);
                 self.gaps = gaps::describe(before, new, &self.redefined_services(), services.as_ref(), &hosts);

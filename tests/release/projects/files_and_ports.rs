@@ -70,7 +70,9 @@ fn check_shows_only_specific_findings_and_lists_unset_variables_together() {
         String::from_utf8(output.stdout).unwrap()
     };
     let short = screen("");
-    for expected in ["empty string: A, B, C, D, E, F", "COMPOSE_ENV_FILES", "web: an update has a gap, because it has no"] {
+    for expected in
+        ["empty string: A, B, C, D, E, F", "COMPOSE_ENV_FILES", "web: an update has a gap, because it has no"]
+    {
         assert_eq!(short.matches(expected).count(), 1, "{short}");
     }
     assert!(short.contains("Add that key") && !short.contains("docker inspect"), "{short}");

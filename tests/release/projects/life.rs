@@ -264,7 +264,8 @@ fn a_one_off_runs_once_in_each_deploy_that_changes_it_and_never_in_a_rollback() 
 volumes: {{ site: {{}} }}"
         )
     };
-    let [first, second, broken] = ["echo 1 >>/site/runs", "echo 2 >>/site/runs", "echo x >>/site/runs; exit 1"].map(version);
+    let [first, second, broken] =
+        ["echo 1 >>/site/runs", "echo 2 >>/site/runs", "echo x >>/site/runs; exit 1"].map(version);
     let runs = || bed.engine(0).run("xargs <$(docker volume inspect -f '{{.Mountpoint}}' blog_site)/runs");
     let set = |text: &str| format!("set blog --compose {}", write(&bed, text));
 

@@ -77,7 +77,8 @@ impl Wanted {
                     self.replicas = (self.replicas + random.random_range(0..HOSTS - 1)) % HOSTS + 1;
                     self.is_available = false;
                     let missing = self.replicas.saturating_sub(self.hosts.len());
-                    let added: Vec<usize> = (0..HOSTS).filter(|host| !self.hosts.contains(host)).take(missing).collect();
+                    let added: Vec<usize> =
+                        (0..HOSTS).filter(|host| !self.hosts.contains(host)).take(missing).collect();
                     self.hosts.extend(added);
                 }
                 Change::Mode => {
@@ -102,7 +103,8 @@ impl Wanted {
             let (tag, variable) = (self.tags[index], self.variables[index]);
             writeln!(text, "  {name}:\n    image: {name}:{tag}\n    environment: {{ OWN: '{variable}' }}").unwrap();
             if let Some(other) = followed {
-                writeln!(text, "    depends_on: {{ {other}: {{ condition: service_started, restart: true }} }}").unwrap();
+                writeln!(text, "    depends_on: {{ {other}: {{ condition: service_started, restart: true }} }}")
+                    .unwrap();
             }
         }
         let file = bed.hosts.path("shop/compose.yaml");

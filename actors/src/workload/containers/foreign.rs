@@ -80,7 +80,11 @@ impl<'a> Guard<'a> {
         Ok(Some(query.plan))
     }
 
-    async fn list(&self, engine: &dyn ForeignEngine, query: &ForeignQuery) -> Result<Vec<ForeignContainer>, EngineError> {
+    async fn list(
+        &self,
+        engine: &dyn ForeignEngine,
+        query: &ForeignQuery,
+    ) -> Result<Vec<ForeignContainer>, EngineError> {
         let mut found = engine.list(query.clone()).await?;
         found.retain(|container| !self.originals.contains(&container.id));
         for container in &mut found {

@@ -129,7 +129,8 @@ impl ProjectHandle for Replica {
 
     fn scaled_containers(&self) -> Vec<String> {
         let state = self.state();
-        let containers = state.project.iter().flat_map(|project| project.services.scaled_containers("", Choice::Newest));
+        let containers =
+            state.project.iter().flat_map(|project| project.services.scaled_containers("", Choice::Newest));
         containers.map(|container| container.id.clone()).collect()
     }
 

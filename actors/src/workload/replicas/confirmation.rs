@@ -77,8 +77,10 @@ mod tests {
         ] {
             let mut confirmation = Confirmation::of_update(true);
             let found = (0..).zip(checks.chars()).find(|&(second, check)| {
-                let seen = Observation { is_settled: check != 'o', has_passed: check != 'x', has_traffic: check == 't' };
-                confirmation = confirmation.after(MonotonicTime::ZERO.saturating_add(Duration::from_secs(second)), seen);
+                let seen =
+                    Observation { is_settled: check != 'o', has_passed: check != 'x', has_traffic: check == 't' };
+                confirmation =
+                    confirmation.after(MonotonicTime::ZERO.saturating_add(Duration::from_secs(second)), seen);
                 confirmation == Confirmation::Done
             });
             assert_eq!(found.map(|(second, _)| second), confirmed_at, "{checks}");

@@ -57,7 +57,10 @@ impl fmt::Display for Gap {
             Self::FixedAddress => f.write_str("it has a fixed address or the host's network"),
             Self::SharedNamespace => f.write_str("it shares a namespace with another service"),
             Self::WritableMount(path) => {
-                write!(f, "it has no deploy.update_config.order: {START_FIRST}, which would let two containers write to {path}")
+                write!(
+                    f,
+                    "it has no deploy.update_config.order: {START_FIRST}, which would let two containers write to {path}"
+                )
             }
             Self::NotAsked => write!(f, "it has no deploy.update_config.order: {START_FIRST}"),
         }

@@ -71,7 +71,8 @@ fn the_old_slot_of_a_deployment_stops_when_the_new_one_gets_a_lease() {
     run(|| async {
         let world = running(98, ContainerKind::Deployment, Policy { drain_seconds: 300, ..Policy::AVAILABLE }).await;
         // An open connection keeps the old slot draining.
-        let _open = world.hosts[EDGE].applications.tcp_connect(SocketAddr::new(host(EDGE).ip(), INGRESS)).await.unwrap();
+        let _open =
+            world.hosts[EDGE].applications.tcp_connect(SocketAddr::new(host(EDGE).ip(), INGRESS)).await.unwrap();
         sleep(seconds(1)).await;
         set(&world, program("v2", ContainerKind::Deployment)).await;
         settles(&world, RolloutState::Done, 2).await;

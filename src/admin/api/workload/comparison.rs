@@ -198,7 +198,8 @@ mod tests {
             (project(false, json!(["web"])), project(false, Value::Null), ""),
         ] {
             let compared = compare(&stored, &wanted);
-            let lines: Vec<String> = compared.differences.iter().map(|it| format!("{} {}", it.service, it.key)).collect();
+            let lines: Vec<String> =
+                compared.differences.iter().map(|it| format!("{} {}", it.service, it.key)).collect();
             assert_eq!((lines.join(", ").as_str(), compared.is_same), (expected, expected.is_empty()));
         }
     }

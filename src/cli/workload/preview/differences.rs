@@ -129,7 +129,8 @@ impl Project<'_> {
         }
         self.add_visitors(&mut all);
         all.add(
-            Topic::General, "compose-up",
+            Topic::General,
+            "compose-up",
             "the node stops containers that docker compose up or run creates in place of its own",
             "Update it with workload set. docker exec, stop and start work while the workload runs",
         );
@@ -181,7 +182,8 @@ impl Project<'_> {
         }
         if !self.spec.containers.as_ref().is_some_and(|containers| containers.host_uses.contains(&HostUse::Ports)) {
             all.add_for(
-                Topic::Ports, "ports",
+                Topic::Ports,
+                "ports",
                 self.select(|_, service| has_ports(service)),
                 "ports are not published, since the project may change its host",
                 "Reach it by --url or --from, or name one node with --on",
@@ -193,14 +195,20 @@ impl Project<'_> {
         let Some((why, hint)) = self.why_renewed() else {
             if self.awaits_relays {
                 let message = "with three relays it gets a lease; a reboot then loses files outside volumes";
-                all.add(Topic::Data, "lease-later", message, "To keep its containers, do without failover: one --on NODE");
+                all.add(
+                    Topic::Data,
+                    "lease-later",
+                    message,
+                    "To keep its containers, do without failover: one --on NODE",
+                );
             }
             return;
         };
         let message = format!("a reboot, a stop or a restart of the engine loses files outside volumes, since {why}");
         all.add(Topic::Data, "files-lost", &message, hint);
         all.add_for(
-            Topic::Data, "runs-again",
+            Topic::Data,
+            "runs-again",
             self.select(|name, service| self.may_finish(name, service) && self.is_forgotten(name, service)),
             "a run that has finished is repeated in each new replica",
             "Make a seed or a migration safe to repeat",
@@ -216,16 +224,31 @@ impl Project<'_> {
         let copied = relative(MountKind::Data);
         if !copied.is_empty() {
             let message = format!("{copied}: containers use a copy in the node's data directory");
-            all.add(Topic::Data, "copied", &message, "Point backup scripts there, or mount an absolute path of the host");
+            all.add(
+                Topic::Data,
+                "copied",
+                &message,
+                "Point backup scripts there, or mount an absolute path of the host",
+            );
         }
         let stored = relative(MountKind::Config);
         if !stored.is_empty() {
-            all.add(Topic::Data, "stored", &format!("{stored}: containers use a stored copy, and do not see later edits"), "Deploy each edit with workload set --compose");
+            all.add(
+                Topic::Data,
+                "stored",
+                &format!("{stored}: containers use a stored copy, and do not see later edits"),
+                "Deploy each edit with workload set --compose",
+            );
         }
         let former = self.outline["name"].as_str().unwrap_or_default();
         if former != self.name {
             let message = format!("containers, networks and volumes are named after {}, not {former}", self.name);
-            all.add(Topic::Settings, "project-name", &message, "Give the workload the project's name, or adopt the running project");
+            all.add(
+                Topic::Settings,
+                "project-name",
+                &message,
+                "Give the workload the project's name, or adopt the running project",
+            );
         }
     }
 
@@ -235,7 +258,12 @@ impl Project<'_> {
             return;
         }
         if !self.has_level_4 {
-            all.add(Topic::Requests, "loopback", "visitors come from 127.0.0.1, which a server may trust", "Upgrade all nodes first");
+            all.add(
+                Topic::Requests,
+                "loopback",
+                "visitors come from 127.0.0.1, which a server may trust",
+                "Upgrade all nodes first",
+            );
         } else if !forwarded::is_configured(self.spec, self.outline) {
             all.add(Topic::Requests, "forwarded", forwarded::EFFECT, forwarded::REMEDY);
         }
@@ -244,7 +272,8 @@ impl Project<'_> {
             addresses.iter().flat_map(|text| text.split([' ', '#'])).any(|part| part == option)
         };
         all.add_for(
-            Topic::Requests, "no-address",
+            Topic::Requests,
+            "no-address",
             self.select(|name, service| has_ports(service) && !self.is_main(name) && !has_address(name)),
             "no URL leads there",
             "If it serves HTTP, add --url 'https://NAME#service=SERVICE#port=PORT'",
@@ -253,7 +282,12 @@ impl Project<'_> {
 
     fn add_gaps(&self, all: &mut Differences) {
         if updates_elsewhere(self.spec) {
-            all.add(Topic::Updates, "two-replicas", "two replicas can run at once, on different hosts", "--mode strict rules that out");
+            all.add(
+                Topic::Updates,
+                "two-replicas",
+                "two replicas can run at once, on different hosts",
+                "--mode strict rules that out",
+            );
             return;
         }
         let can_overlap = self.has_level_4 && !self.has_podman;
@@ -265,15 +299,33 @@ impl Project<'_> {
             match gap {
                 None if can_overlap => overlapping.push(name),
                 Some(gap) if can_overlap && (asks || self.is_main(&name)) => {
-                    all.add_for(Topic::Updates, "gap", vec![name], &format!("an update has a gap, because {gap}"), gap.remedy());
+                    all.add_for(
+                        Topic::Updates,
+                        "gap",
+                        vec![name],
+                        &format!("an update has a gap, because {gap}"),
+                        gap.remedy(),
+                    );
                 }
                 // Compose also stops each service to update it, so only report this if an overlap was requested.
                 _ if asks => stopping.push(name),
                 _ => {}
             }
         }
-        all.add_for(Topic::Updates, "gap", stopping, "an update has a gap, since an overlap needs Docker and format level 4", "Run it on Docker, and upgrade all nodes");
-        all.add_for(Topic::Updates, "overlap", overlapping, "an update runs the old and the new container side by side", "If that is unsafe, use --mode strict and remove start-first");
+        all.add_for(
+            Topic::Updates,
+            "gap",
+            stopping,
+            "an update has a gap, since an overlap needs Docker and format level 4",
+            "Run it on Docker, and upgrade all nodes",
+        );
+        all.add_for(
+            Topic::Updates,
+            "overlap",
+            overlapping,
+            "an update runs the old and the new container side by side",
+            "If that is unsafe, use --mode strict and remove start-first",
+        );
     }
 
     fn add_restarts(&self, all: &mut Differences) {
@@ -283,16 +335,19 @@ impl Project<'_> {
             !always_returns(service) && !is_one_off(service) && !stays_down
         };
         all.add_for(
-            Topic::General, "returns",
+            Topic::General,
+            "returns",
             self.select(returns),
             "until finished, restarted after a reboot, and without a policy after a crash",
             "restart: \"no\" keeps a service down that nothing needs",
         );
-        let finishing = self.select(|name, service| self.may_finish(name, service) && !self.is_forgotten(name, service));
+        let finishing =
+            self.select(|name, service| self.may_finish(name, service) && !self.is_forgotten(name, service));
         // A server without a restart policy could finish too, but only a one-off service is expected to.
         let has_one_off = finishing.iter().any(|name| is_one_off(&self.outline["services"][name]));
         all.add_for(
-            if has_one_off { Topic::Updates } else { Topic::General }, "finished",
+            if has_one_off { Topic::Updates } else { Topic::General },
+            "finished",
             finishing,
             "after an exit with 0, run again only if changed, or on new volumes",
             "To run it again: docker start",
@@ -313,16 +368,31 @@ impl Project<'_> {
             all.add(Topic::Settings, "variables", "--env goes to every service, and a change replaces them all", hint);
         }
         if self.has_podman {
-            all.add(Topic::Settings, "names", "on Podman, containers lack Compose's names and the project's label", "Use workload exec and workload logs instead of Compose's commands");
+            all.add(
+                Topic::Settings,
+                "names",
+                "on Podman, containers lack Compose's names and the project's label",
+                "Use workload exec and workload logs instead of Compose's commands",
+            );
         } else {
             let unbounded = self.select(|_, service| service["logging"].is_null());
             all.add_for(Topic::General, "logs", unbounded, "Docker keeps 30 MB of the log", "Set logging for more");
         }
         if !self.has_level_4 {
-            all.add(Topic::Settings, "networks", "each replica has networks of its own, with other names", "Upgrade all nodes first");
+            all.add(
+                Topic::Settings,
+                "networks",
+                "each replica has networks of its own, with other names",
+                "Upgrade all nodes first",
+            );
         }
         let hint = "The node applies the restart rules, so after a reboot nothing starts without it";
-        all.add(Topic::General, "inspect", "docker inspect shows the restart policy no, and a mount at /run/postroad", hint);
+        all.add(
+            Topic::General,
+            "inspect",
+            "docker inspect shows the restart policy no, and a mount at /run/postroad",
+            hint,
+        );
         all.add(Topic::General, "labels", "the labels config_files and working_dir are not your files'", "");
     }
 }
@@ -376,7 +446,11 @@ mod tests {
             if has("url") {
                 spec.from.insert("a".to_owned(), "https://shop.test".to_owned());
             }
-            let warnings = if has("clash") { vec!["port 80. Use --url".to_owned(), "other. Fix it".to_owned()] } else { Vec::new() };
+            let warnings = if has("clash") {
+                vec!["port 80. Use --url".to_owned(), "other. Fix it".to_owned()]
+            } else {
+                Vec::new()
+            };
             let project = Project {
                 name: if has("renamed") { "store" } else { "shop" },
                 spec: &spec,

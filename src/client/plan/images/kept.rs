@@ -77,9 +77,8 @@ impl Deploy<'_> {
     fn kept(&self, before: &ContainerSpec) -> BTreeMap<String, PinnedImage> {
         let has_data =
             |service: &str| before.mounts.iter().any(|mount| mount.service == service && mount.kind == MountKind::Data);
-        let current = |service: &str| {
-            before.images.get(service).filter(|image| is_meant(image, &self.wanted[service].reference))
-        };
+        let current =
+            |service: &str| before.images.get(service).filter(|image| is_meant(image, &self.wanted[service].reference));
         let may_keep = |service: &str| {
             !self.always_pulled.contains(service) && !self.deployed.contains(self.wanted[service].reference.as_str())
         };

@@ -35,7 +35,8 @@ const CADDY: Proxy = Proxy {
 const NGINX: Proxy = Proxy {
     program: "nginx",
     arguments: "-c /proxy.yaml",
-    configuration: "daemon off; user root; pid /tmp/pid; events {}
+    configuration:
+        "daemon off; user root; pid /tmp/pid; events {}
 http { access_log off; upstream app { server app; keepalive 4; }
   server { listen 80; location / { proxy_pass http://app; proxy_http_version 1.1; proxy_set_header Connection ''; } } }",
 };

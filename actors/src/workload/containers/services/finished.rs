@@ -57,8 +57,11 @@ impl Services {
             return false;
         }
         let Some(history) = self.finished.get_mut(&service.name) else { return false };
-        let is_skipped =
-            if self.timing.is_deploying { history.last() == Some(&service.work) } else { history.contains(&service.work) };
+        let is_skipped = if self.timing.is_deploying {
+            history.last() == Some(&service.work)
+        } else {
+            history.contains(&service.work)
+        };
         move_to_end(history, if is_skipped { &service.work } else { SUPERSEDED });
         is_skipped
     }

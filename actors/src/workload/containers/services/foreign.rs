@@ -182,6 +182,11 @@ impl Services {
             container.state != ForeignState::Blocked || (!container.is_adopted && !self.stopped.is_empty())
         });
         let expiries = self.foreign.removed.values().map(|(_, at)| at.saturating_add(REMOVED_SHOWN_FOR));
-        self.foreign.resume_at.values().copied().chain(expiries).chain(is_polled.then(|| now.saturating_add(POLL_INTERVAL)))
+        self.foreign
+            .resume_at
+            .values()
+            .copied()
+            .chain(expiries)
+            .chain(is_polled.then(|| now.saturating_add(POLL_INTERVAL)))
     }
 }

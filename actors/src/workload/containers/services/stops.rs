@@ -55,9 +55,8 @@ impl Services {
                 && !self.is_interrupted(container)
         };
         let mut exits: Vec<Container> = containers.iter().filter(is_new).cloned().collect();
-        let was_running = |container: &Container| {
-            matches!(self.life(container), Life::Running(_)) && !self.is_interrupted(container)
-        };
+        let was_running =
+            |container: &Container| matches!(self.life(container), Life::Running(_)) && !self.is_interrupted(container);
         exits.extend(self.removed_from(containers).into_iter().filter(was_running));
         exits
     }

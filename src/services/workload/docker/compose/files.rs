@@ -96,7 +96,11 @@ impl Source<'_> {
         }
         if !unset.is_empty() {
             let hint = "Set them in .env or in a file named by COMPOSE_ENV_FILES, or write $$ for a dollar sign";
-            found.warn(COMPOSE_WARNING, format!("unset variables default to an empty string: {}", unset.join(", ")), hint);
+            found.warn(
+                COMPOSE_WARNING,
+                format!("unset variables default to an empty string: {}", unset.join(", ")),
+                hint,
+            );
         }
         Some(model)
     }

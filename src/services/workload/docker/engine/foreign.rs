@@ -61,7 +61,9 @@ impl ForeignEngine for SystemEngine {
     }
 
     fn unblock(&self, workload: Name, container: String) -> EngineFuture<()> {
-        self.with(|shared| async move { foreign::unblock(&shared.client, &shared.names.block(&workload), &container).await })
+        self.with(
+            |shared| async move { foreign::unblock(&shared.client, &shared.names.block(&workload), &container).await },
+        )
     }
 
     fn release_others(&self, kept: BTreeSet<Name>) -> EngineFuture<()> {

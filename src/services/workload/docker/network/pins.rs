@@ -88,7 +88,13 @@ mod tests {
         let aliases = vec!["web".to_owned(), "db".to_owned()];
         let endpoint = Endpoint { network: network.to_owned(), addresses: vec![address.parse().unwrap()], aliases };
         let service = if name == "proxy" { "proxy" } else { "web" }.to_owned();
-        Container { id: name.to_owned(), name: name.to_owned(), service, endpoints: vec![endpoint], ..Container::default() }
+        Container {
+            id: name.to_owned(),
+            name: name.to_owned(),
+            service,
+            endpoints: vec![endpoint],
+            ..Container::default()
+        }
     }
 
     #[test]

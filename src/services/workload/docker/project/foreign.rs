@@ -61,11 +61,14 @@ fn networks(container: &Value) -> impl Iterator<Item = &String> {
 /// Returns whether a listed container can write to a mount that its service has in `program`, with one of these kinds.
 pub(crate) fn shares_mount(listed: &Value, program: &ProgramSpec, kinds: &[MountKind]) -> bool {
     let is_mounted = |mount: &Mount| {
-        let is_same = |other: &Value| other["Name"] == mount.source.as_str() || other["Source"] == mount.source.as_str();
+        let is_same =
+            |other: &Value| other["Name"] == mount.source.as_str() || other["Source"] == mount.source.as_str();
         items(&listed["Mounts"]).iter().any(|other| other["RW"] != false && is_same(other))
     };
     let mut mounts = program.containers.iter().flat_map(|containers| &containers.mounts);
-    mounts.any(|mount| mount.service == label(listed, COMPOSE_SERVICE) && kinds.contains(&mount.kind) && is_mounted(mount))
+    mounts.any(|mount| {
+        mount.service == label(listed, COMPOSE_SERVICE) && kinds.contains(&mount.kind) && is_mounted(mount)
+    })
 }
 
 /// The project name that Compose derives from the workload's files.
@@ -82,13 +85,15 @@ fn name_in_files(plan: &ContainerPlan) -> Option<String> {
 /// as the workload's project once the replica has containers in it, or if it writes to the workload's mounts.
 fn select<'a>(all: &'a [Value], names: &Names, query: &ForeignQuery) -> Vec<(&'a Value, bool)> {
     let plan = &*query.plan;
-    let own = || all.iter().filter(|it| label(it, OWNER) == names.owner() && label(it, WORKLOAD) == plan.workload.as_str());
+    let own =
+        || all.iter().filter(|it| label(it, OWNER) == names.owner() && label(it, WORKLOAD) == plan.workload.as_str());
     let foreign = || all.iter().filter(|listed| is_foreign(listed));
     let wanted = wanted_project(plan);
     let mut projects: BTreeSet<&str> = own().map(|listed| label(listed, COMPOSE_PROJECT)).collect();
     projects.extend(query.project.as_deref());
     let uses_mounts = |listed: &Value| {
-        label(listed, COMPOSE_PROJECT) == wanted && shares_mount(listed, &plan.program, &[MountKind::Data, MountKind::Host])
+        label(listed, COMPOSE_PROJECT) == wanted
+            && shares_mount(listed, &plan.program, &[MountKind::Data, MountKind::Host])
     };
     if plan.original.is_some() || foreign().any(uses_mounts) {
         projects.insert(&wanted);
@@ -108,7 +113,8 @@ fn select<'a>(all: &'a [Value], names: &Names, query: &ForeignQuery) -> Vec<(&'a
         let had_finished = plan.original.is_some()
             && query.one_offs.contains(service)
             && recorded().all(|original| original.service != service);
-        let has_clone = own().any(|own| label(own, COMPOSE_SERVICE) == service && label(own, COMPOSE_PROJECT) == project);
+        let has_clone =
+            own().any(|own| label(own, COMPOSE_SERVICE) == service && label(own, COMPOSE_PROJECT) == project);
         let is_in_use = had_finished && !has_clone;
         let is_gone = ["removing", "dead"].contains(&text(&listed["State"]));
         if is_planned && is_same_project && !is_in_use && !is_gone {
@@ -187,7 +193,8 @@ pub(crate) fn releasable<'a>(all: &'a [Value], names: &Names, kept: &BTreeSet<Na
     let mut taken: BTreeSet<_> = foreign().filter(|listed| !is_blocked(listed)).map(slot).collect();
     let mut due = Vec::new();
     for listed in foreign() {
-        let is_released = |network: &&String| names.blocked_for(network).is_some_and(|workload| !kept.contains(&workload));
+        let is_released =
+            |network: &&String| names.blocked_for(network).is_some_and(|workload| !kept.contains(&workload));
         if let Some(network) = networks(listed).find(is_released)
             && taken.insert(slot(listed))
         {
@@ -254,7 +261,8 @@ mod tests {
                 service: "db".to_owned(),
                 restart_policy: "no".to_owned(),
             };
-            plan.original = is_adopted.then(|| Original { node: NodeId(1), name: "shop".to_owned(), containers: vec![db] });
+            plan.original =
+                is_adopted.then(|| Original { node: NodeId(1), name: "shop".to_owned(), containers: vec![db] });
             let query = ForeignQuery { plan: Arc::new(plan), project: None, one_offs: ["migrate".to_owned()].into() };
             let containers: Vec<Value> = all.split(',').map(listed).collect();
             let found: Vec<String> = select(&containers, &Names::new("owner".to_owned()), &query)

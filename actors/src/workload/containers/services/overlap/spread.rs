@@ -39,7 +39,8 @@ impl Services {
     pub(in super::super::super) fn next_targets(&mut self, service: &str) -> Vec<String> {
         let mut healthy = self.scaled_containers(service, Choice::Front);
         let are_checked = healthy.iter().any(|container| self.has_passed(container).is_some());
-        healthy.retain(|container| self.takes_requests(container) && self.has_passed(container).unwrap_or(!are_checked));
+        healthy
+            .retain(|container| self.takes_requests(container) && self.has_passed(container).unwrap_or(!are_checked));
         let Some(name) = healthy.first().map(|container| container.service.clone()) else { return Vec::new() };
         let mut ids: Vec<String> = healthy.into_iter().map(|container| container.id.clone()).collect();
         let record = self.service_record(&name);

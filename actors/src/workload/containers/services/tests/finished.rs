@@ -42,9 +42,11 @@ fn a_one_off_runs_whenever_a_deploy_changes_it_and_never_in_a_rollback() {
 
 #[test]
 fn a_failed_one_off_is_retried_only_by_its_policy_or_in_a_proven_revision() {
-    for (is_deploying, restart, expected) in
-        [(true, None, ""), (true, Some(RestartPolicy::OnFailure(None)), "start migrate"), (false, None, "start migrate")]
-    {
+    for (is_deploying, restart, expected) in [
+        (true, None, ""),
+        (true, Some(RestartPolicy::OnFailure(None)), "start migrate"),
+        (false, None, "start migrate"),
+    ] {
         let mut all = shop();
         all[1].restart = restart;
         let mut bench = Bench::new(all);

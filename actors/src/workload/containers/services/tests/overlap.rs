@@ -268,7 +268,9 @@ fn a_rollback_restarts_the_old_container_only_if_the_new_one_took_its_socket_fil
 fn a_server_that_stops_first_is_judged_once_it_listens_or_its_time_is_up() {
     for listens in [true, false] {
         let mut bench = Bench::site("web");
-        bench.renew(changed(site("web", 1), &["app"]).into_iter().map(|it| Service { follows: Vec::new(), ..it }).collect());
+        bench.renew(
+            changed(site("web", 1), &["app"]).into_iter().map(|it| Service { follows: Vec::new(), ..it }).collect(),
+        );
         assert_eq!(bench.bind("app1", 1, Some(10)).steps(), "stop app, remove app, create app, start app");
         bench.wait(29).steps();
         let standing = bench.services.standing(bench.now());
