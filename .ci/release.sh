@@ -33,7 +33,7 @@ install_release_packages() {
         '/usr/bin/time time' 'pgbouncer pgbouncer' '/usr/share/doc/python3-django python3-django'
         '/usr/share/doc/python3-socketio python3-socketio' '/usr/share/doc/python3-requests python3-requests'
         'sudo sudo' 'ufw ufw' 'dbus-daemon dbus' 'poweroff systemd-sysv'
-        'patchelf patchelf' 'mkfs.ext4 e2fsprogs' 'losetup mount' '/usr/share/doc/python3-psycopg2 python3-psycopg2'
+        'caddy caddy' 'patchelf patchelf' 'mkfs.ext4 e2fsprogs' 'losetup mount' '/usr/share/doc/python3-psycopg2 python3-psycopg2'
         '/usr/share/doc/python3-pymysql python3-pymysql' '/usr/share/doc/python3-redis python3-redis')
     install_packages
 }
@@ -44,6 +44,7 @@ prepare_tests() {
     provide_compose
     provide_mysql
     provide_backup_tools
+    provide_traefik
     if [ -z "${POSTROAD_NEWER_ENGINE:-}" ]; then
         .ci/newer-engine "$target/newer-engine"
         export POSTROAD_NEWER_ENGINE=$target/newer-engine/programs

@@ -172,6 +172,19 @@ provide_backup_tools() {
     ln -sf ../bin/restic "$own/commands/restic-newest"
 }
 
+# Debian has no Traefik.
+provide_traefik() {
+    local own=$HOME/.cache/postroad-traefik
+    export PATH="$PATH:$own/bin"
+    if command -v traefik >/dev/null; then
+        return
+    elif ! command -v micromamba >/dev/null; then
+        echo "traefik is missing; put it on the PATH, or install micromamba, which then fetches it" >&2
+        exit 1
+    fi
+    micromamba create --yes --quiet --prefix "$own" --channel conda-forge traefik
+}
+
 # Only the first time: it stays in the user's home. It runs for a second and builds for minutes, so a built one is preferred.
 provide_cargo_deny() {
     local own=$HOME/.cache/postroad-cargo-deny
