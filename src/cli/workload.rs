@@ -445,7 +445,7 @@ fn explain(context: &Context, name: &Name) -> Result<Output, Failure> {
     // The rest of the explanation does not need a leader, so an error here only adds a line.
     let plan = match explain_workload(context, name.as_str()) {
         Ok(plan) => plan,
-        Err(failure) => Output::new(json!(null), format!("The leader's plan is unknown: {}", failure.message)),
+        Err(failure) => Output::new(json!(null), format!("Could not get the leader's plan: {}", failure.message)),
     };
     output.human = format!("{}\n{}", output.human, plan.human);
     if let Some(fields) = output.data.as_object_mut() {

@@ -61,7 +61,7 @@ pub(super) struct Which {
 }
 
 fn engine_name(text: &str) -> Result<String, String> {
-    let wrong = || "give the name as docker ps or docker compose ls shows it".to_owned();
+    let wrong = || "use the name shown by docker ps or docker compose ls".to_owned();
     is_engine_name(text).then(|| text.to_owned()).ok_or_else(wrong)
 }
 
@@ -89,18 +89,22 @@ impl Which {
         }
         if found.len() > 1 {
             let nodes = some(found.iter().map(|(host, _)| &host.node));
-            return Err(Failure::refused("ORIGINAL_AMBIGUOUS", format!("{nodes} each have a {what}"))
-                .hint("Name the node that runs the one to adopt: --host NODE"));
+            return Err(Failure::refused(
+                "ORIGINAL_AMBIGUOUS",
+                format!("found a {what} on more than one node: {nodes}"),
+            )
+            .hint("Specify which node to adopt it from with --host NODE"));
         }
         let Some((host, mut description)) = found.pop() else {
             let nodes = some(hosts.usable.iter().map(|host| &host.node));
-            let message = [format!("there is no {what} on {nodes}")].into_iter();
+            let message = [format!("no {what} was found on {nodes}")].into_iter();
             return Err(Failure::not_found(
                 "ORIGINAL_UNKNOWN",
                 message.chain(hosts.warnings).collect::<Vec<_>>().join("; "),
             )
             .hint(
-                "Name it with --container or --project, as docker ps or docker compose ls does; and its node with --on",
+                "Pass the name from docker ps or docker compose ls with --container or --project, and its node with \
+                 --on",
             ));
         };
         // Hosts report this obstacle for every mount, in order to block older CLIs that would adopt without the mounts.
@@ -113,7 +117,7 @@ impl Which {
         }
         // Derive the privileges locally, because a compromised host could omit them from its findings.
         let privileges = description.definition.as_ref().map_or(Ok(Vec::new()), privileges).unwrap_or_else(|reason| {
-            let message = format!("{} has sent a definition that cannot be used: {reason}", host.node);
+            let message = format!("{} returned an unusable container definition: {reason}", host.node);
             let hint = "Check that all nodes run the same release: postroad node list";
             description.obstacles.push(finding("ANSWER_MALFORMED", message, hint));
             Vec::new()
@@ -128,7 +132,7 @@ impl Found {
         let node = &self.host.node;
         let anchor = containers.anchor().map(|anchor| match on.get(1) {
             Some(standby) => {
-                format!("{node} stays the owner of its data, and {standby} stands by; it cannot fail over")
+                format!("it cannot fail over: {node} remains the owner of its data, and {standby} is the standby")
             }
             None => format!("{name} {}, so it stays on {node} and cannot fail over", anchor.reason),
         });
@@ -164,9 +168,10 @@ impl Found {
         let hosts = Hosts::choose(page, None, on).map(|hosts| hosts.usable).unwrap_or_default();
         let has_spare = hosts.iter().any(|host| host.id != self.host.id && fits(host));
         (!has_spare && on.len() != 1).then(|| {
-            let message = format!("no node other than {} has a working engine that can run it", self.host.node);
+            let message =
+                format!("{} is the only node with a working container engine that can run it", self.host.node);
             let hint = format!(
-                "Set engine under [workload] in the postroad.toml of another host; or do without failover: --on {}",
+                "Set engine under [workload] in another host's postroad.toml. To run without failover, use --on {}",
                 self.host.node
             );
             finding("AVAILABILITY_NO_SPARE", message, hint)
@@ -248,7 +253,7 @@ pub(super) fn check(
         _ if is_named => failure,
         "ORIGINAL_UNKNOWN" | "NOT_CONTROL" => {
             Failure { message: format!("{}; {}", unknown.message, failure.message), ..unknown }.hint(
-                "Find the name with docker compose ls or docker ps on its host; or see the workloads: postroad \
+                "Look up the name with docker compose ls or docker ps on its host. To list the workloads: postroad \
                  workload list",
             )
         }
@@ -272,11 +277,11 @@ pub(super) fn check(
     let lack = found.lack_of_spare(&page, &[], |_| true).filter(|_| !is_anchored);
     let stays = is_anchored || lack.is_some();
     let few_relays = (page.relays < VOTERS_MIN && !stays).then(|| {
-        let message = format!("strict mode needs {VOTERS_MIN} relays, and the cluster has {}", page.relays);
+        let message = format!("strict mode requires {VOTERS_MIN} relays, but the cluster has {}", page.relays);
         finding(
             "AVAILABILITY_FEW_RELAYS",
             message,
-            "Add hosts, whose first three are relays: postroad node add root@HOST; or use --mode available",
+            "Use --mode available, or add hosts (the first three become relays): postroad node add root@HOST",
         )
     });
     let mut report = Report {
@@ -305,8 +310,8 @@ pub(super) fn check(
 }
 
 pub(super) fn taken(name: &Name) -> Failure {
-    Failure::refused("NAME_TAKEN", format!("there is already a workload {name}"))
-        .hint(format!("Choose another name for the new workload; or see this one: postroad workload show {name}"))
+    Failure::refused("NAME_TAKEN", format!("workload {name} already exists"))
+        .hint(format!("Choose a different name. To see the existing workload: postroad workload show {name}"))
 }
 
 pub(super) fn adopt(
@@ -335,8 +340,12 @@ pub(super) fn adopt(
     let kinds = draft.spec.containers.as_ref().map(|containers| containers.mount_kinds.clone()).unwrap_or_default();
     let description = &found.description;
     let containers = found.containers(name, &kinds)?;
-    mounts::check_anchor(&draft, &containers)
-        .map_err(|failure| failure.hint(format!("Keep it on {node}, by leaving out --on, --replicas and --kind; or declare what holds no data, with --mount NAME=KIND")))?;
+    mounts::check_anchor(&draft, &containers).map_err(|failure| {
+        failure.hint(format!(
+            "To keep it on {node}, omit --on, --replicas and --kind. If a mount holds no data, declare its kind with \
+             --mount NAME=KIND"
+        ))
+    })?;
     if containers.anchor().is_some() {
         // List the original's node first, because the data is there.
         let place = draft.spec.on.iter().position(|listed| *listed == node).unwrap_or_default();
@@ -356,12 +365,12 @@ pub(super) fn adopt(
         progress.line(printable(&line));
     }
     let mut question =
-        format!("it becomes the workload {name} without a restart, and its own restart policy is turned off");
+        format!("it will become workload {name} without a restart, and its own restart policy will be disabled");
     let spec = WorkloadSpec { containers: Some(containers), ..draft.spec.clone() };
     if has_standby(&spec)
         && let Some(warning) = standby::warn(&client, &found.data(name, &spec), &mut draft)
     {
-        question = format!("{question}. But {warning}");
+        question = format!("{question}. However, {warning}");
     }
     confirm(yes, &question)?;
     draft.pin(&client, &found.host, &description.images, &mut |progress| images::print(context, progress))?;

@@ -45,7 +45,9 @@ pub(super) fn list(context: &Context) -> Result<Output, Failure> {
         };
         let max = RunningContainer::PER_HOST_MAX;
         if containers.len() > max {
-            warnings.push(format!("only {max} containers of {node} are listed; docker ps shows all there"));
+            warnings.push(format!(
+                "only {max} containers on {node} are listed. To see all of them, run docker ps on that host"
+            ));
         }
         let containers: Vec<RunningContainer> = containers.iter().take(max).map(RunningContainer::bounded).collect();
         let originals = workloads.iter().filter_map(|status| status.original.as_ref());
@@ -58,9 +60,12 @@ pub(super) fn list(context: &Context) -> Result<Output, Failure> {
 
 fn describe_failure(node: &str, failure: &Failure) -> String {
     if jobs::is_too_old(failure) {
-        return format!("{node} is left out, since it or the control node runs an older release: postroad node list");
+        return format!(
+            "skipped {node}, because it or the control node runs an older release. Check the releases: postroad node \
+             list"
+        );
     }
-    format!("a host gave no answer; {}", failure.message)
+    format!("skipped a host because the request failed: {}", failure.message)
 }
 
 /// Builds one row per project and per standalone container on a node. `adopted` has the names of the originals on that
@@ -116,7 +121,7 @@ fn free_name(name: &str, taken: &[&str]) -> Option<Name> {
 
 fn describe(page: &AdoptablePage, style: Style) -> String {
     let Some(first) = page.adoptable.first() else {
-        return "no container or Compose project was found that is not a workload".to_owned();
+        return "no containers or Compose projects to adopt".to_owned();
     };
     let mut table = Table::new(["node", "kind", "name", "image or services", "ports"]);
     for row in &page.adoptable {
@@ -124,7 +129,7 @@ fn describe(page: &AdoptablePage, style: Style) -> String {
     }
     let flags = written(&[Argument::new("host", &first.node), Argument::new(first.kind(), &first.name)]);
     format!(
-        "{}To see whether one can be adopted: postroad workload check {}{flags}",
+        "{}To check whether one can be adopted: postroad workload check {}{flags}",
         table.render(style),
         first.workload
     )

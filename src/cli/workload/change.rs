@@ -122,14 +122,14 @@ pub(super) fn set(
     let mut update = images::resolve(context, &mut draft, flags, Some(&before), yes)?;
     update.add_gaps(&context.client()?, &draft, &before)?;
     if update.has_changes() {
-        let lines = format!("workload {name} changes:{}", update.lines());
+        let lines = format!("changes to workload {name}:{}", update.lines());
         ProgressOutput::new(context.style, context.global.json).line(lines);
     } else {
         print_kept_images(context, &update);
     }
     // Only ask interactively, because scripts have always been allowed to omit a file.
     if update.warning.is_some() && passphrase::is_interactive() {
-        confirm(yes, "the workload loses the settings of the files that are left out")?;
+        confirm(yes, "the workload will lose the settings from the omitted Compose files")?;
     }
     if has_standby(&draft.spec) && !has_standby(&before.spec) {
         let spec = &draft.spec.clone();
@@ -258,7 +258,7 @@ pub(super) fn apply(
         print_kept_images(context, &update);
         return Ok(draft.done.add_to(nothing_to_change(context, page, following)?).warn(draft.warnings));
     };
-    let what = format!("workload {name} {}", if before.is_some() { "changes" } else { "is added" });
+    let what = format!("workload {name} {}", if before.is_some() { "will change" } else { "will be added" });
     let changes = changes(before.as_ref().map(|before| &before.spec), spec, is_redefined);
     ProgressOutput::new(context.style, context.global.json).line(format!("{what}:\n{changes}{}", update.lines()));
     confirm(yes, &what)?;
@@ -296,7 +296,7 @@ pub(super) fn rollback(
     let followed = Follower::new(context, following).follow(answer.clone(), subject)?;
     let mut output = followed.map_or_else(|| at_once(answer, Outcome::Done), Ok)?;
     if output.exit.is_none() && workload.rollouts.last().is_some_and(|last| last.has_failed && last.is_dismissed) {
-        output.human.push_str("\nThe failure is accepted, and its alert has ended");
+        output.human.push_str("\nThe failure is acknowledged, and its alert is cleared");
     }
     Ok(output)
 }

@@ -25,7 +25,7 @@ use serde::Serialize;
 use serde_json::json;
 
 /// The risks that no policy covers (AV-55).
-const NOT_COVERED: &str = "not checked: what its data holds, the databases that it uses, and your DNS records";
+const NOT_COVERED: &str = "not checked: the contents of its data, the databases that it uses, and your DNS records";
 
 /// The result of a check.
 #[derive(Default, Serialize)]
@@ -55,11 +55,11 @@ impl Report {
             }
         }
         if self.found.is_empty() && self.has_outage {
-            lines.push("  nothing is broken now, but it would not survive some of the losses above".to_owned());
+            lines.push("  no current problems, but it would not survive some of the failures above".to_owned());
         } else if self.found.is_empty() && !self.notes.is_empty() {
-            lines.push("  nothing is broken now, but mind the notes above".to_owned());
+            lines.push("  no current problems, but see the notes above".to_owned());
         } else if self.found.is_empty() {
-            lines.push(format!("  {} no problem was found", style.good("✓")));
+            lines.push(format!("  {} no problems found", style.good("✓")));
         }
         let exit = (!self.found.is_empty()).then_some(Kind::Failed);
         Output { exit, ..Output::new(json!(self), lines.join("\n")) }
@@ -94,7 +94,7 @@ pub(super) fn report(workload: &Workload) -> Report {
     }
     let anchor =
         workload.spec.containers.as_ref().and_then(ContainerSpec::anchor).filter(|_| workload.spec.on.len() == 1);
-    promises.extend(anchor.map(|anchor| format!("it {}, so no other node can take it over", anchor.reason)));
+    promises.extend(anchor.map(|anchor| format!("it cannot fail over to another node, because it {}", anchor.reason)));
     Report { promises, found, notes, has_outage: losses::has_outage(workload) }
 }
 
@@ -104,10 +104,10 @@ fn order_of_services(workload: &Workload) -> Option<String> {
     let seconds = services.iter().map(|service| service.waits_seconds_max).max().filter(|seconds| *seconds > 0);
     let one_offs = some(services.iter().filter(|service| service.is_one_off).map(|service| &service.name));
     let waits = seconds.map(|seconds| format!("up to {seconds} s for health checks"));
-    let runs = (!one_offs.is_empty()).then(|| format!("as long as {one_offs} takes"));
+    let runs = (!one_offs.is_empty()).then(|| format!("until {one_offs} has finished"));
     let parts: Vec<String> = waits.into_iter().chain(runs).collect();
     (!parts.is_empty())
-        .then(|| format!("at each start and takeover its services wait for each other: {}", parts.join(", and ")))
+        .then(|| format!("on every start and failover, services wait for dependencies: {}", parts.join(", and ")))
 }
 
 /// Returns notes on where a container workload is less available than its kind allows.
@@ -123,25 +123,24 @@ fn notes(workload: &Workload) -> Vec<Obstacle> {
     let mut notes = Vec::new();
     // A workload with data cannot have a second replica, and only a deployment can run two on the same node.
     let is_free = containers.anchor().is_none();
-    let update = if kind.has_services() { "each update of a service that does not overlap" } else { "each update" };
+    let update = if kind.has_services() { "each update of a service that cannot overlap" } else { "each update" };
     if is_free
         && spec.policy.mode().needs_lease()
         && could_overlap
         && !(kind.has_services() && has_no_failover(workload))
     {
-        let message =
-            format!("{update} has a short gap, since in strict mode the old replica stops before the new one starts");
-        let hint = format!("If two replicas may run at once: postroad workload set {name} --mode available");
+        let message = format!("{update} causes brief downtime, because strict mode stops the old replica first");
+        let hint = format!("If replicas can safely overlap: postroad workload set {name} --mode available");
         notes.push(finding("AVAILABILITY_UPDATE_GAP", message, hint));
     } else if is_free && kind.has_services() && has_no_failover(workload) {
-        let message = format!("{update} has a short gap, since no other node may run the new version meanwhile");
-        let hint = "If a service may run twice, give it deploy.update_config.order: start-first";
+        let message = format!("{update} causes brief downtime, because no other node may run the new version");
+        let hint = "If a service can safely run twice, set deploy.update_config.order: start-first for it";
         notes.push(finding("AVAILABILITY_UPDATE_GAP", message, hint));
     }
     if containers.is_untied {
-        let message =
-            "its containers outlive a killed keeper, so two replicas can run if a node and its keeper both die";
-        let hint = format!("Unless a debugger has to attach: postroad workload set {name} --tie on");
+        let message = "two replicas can run if a node and its keeper both die, because its containers keep running \
+            when the keeper is killed";
+        let hint = format!("Unless you need to attach a debugger, run: postroad workload set {name} --tie on");
         notes.push(finding("AVAILABILITY_UNTIED", message.to_owned(), hint));
     }
     let candidates = workload.status.iter().flat_map(|status| &status.candidates);
@@ -150,9 +149,8 @@ fn notes(workload: &Workload) -> Vec<Obstacle> {
     if !podman.is_empty() {
         let nodes = some(podman.iter().map(|candidate| &candidate.node));
         let message =
-            format!("the engine on {nodes} is Podman, which runs a container's own health check only under systemd");
-        let hint =
-            format!("Have Postroad check the replicas: postroad workload set {name} --port 80 --health /healthz");
+            format!("the engine on {nodes} is Podman, which only runs a container's own health check under systemd");
+        let hint = format!("Add a Postroad health check: postroad workload set {name} --port 80 --health /healthz");
         notes.push(finding("AVAILABILITY_PODMAN", message, hint));
     }
     notes
@@ -174,20 +172,21 @@ fn rules_of_mode(workload: &Workload) -> Vec<String> {
         let only_node = workload.status.as_ref().and_then(|status| status.only_node.clone());
         return vec![
             format!("it has no failover: it runs only on {}", only_node.unwrap_or_else(|| spec.on.join(", "))),
-            "it needs no lease: it runs on while that node is cut off, and returns after a reboot without a control node"
+            "it needs no lease, so it keeps running if that node is cut off, and restarts after a reboot without a \
+             control node"
                 .to_owned(),
         ];
     }
     let replacement =
-        format!("a replacement waits until a node has been unreachable for {} s", spec.policy.replace_after_seconds);
+        format!("a replica is replaced once its node is unreachable for {} s", spec.policy.replace_after_seconds);
     match spec.policy.mode() {
         Mode::Available => {
             let update = if WorkloadKind::new(spec.kind()).updates_in_second_slot() {
-                "an update becomes ready beside the old replica on its node, and then gets the connections"
+                "an update starts next to the old replica on the same node, and gets the connections once it is ready"
             } else {
                 "a change starts the new replica before it stops the old one, if another node is free"
             };
-            let overlap = "a node that is cut off keeps running its replica alongside the new one, so both may write";
+            let overlap = "two replicas may write concurrently, because a cut-off node keeps running its replica";
             vec![replacement, update.to_owned(), overlap.to_owned()]
         }
         Mode::Replicated => vec![replacement],
@@ -199,15 +198,15 @@ fn rules_of_mode(workload: &Workload) -> Vec<String> {
 fn rules_of_lease(workload: &Workload) -> Vec<String> {
     let terms: Terms = workload.spec.failover.terms();
     let takeover = if data::status(workload).is_some() || data::has_standby(&workload.spec) {
-        "it runs only on the owner of its data, so a takeover needs a promotion".to_owned()
+        "it runs only on the owner of its data, so failover requires a promotion".to_owned()
     } else {
         let seconds = terms.duration.as_secs();
-        format!("a takeover waits {seconds} s for the lease of a lost node to end; its own startup time comes on top")
+        format!("failover takes {seconds} s for the failed node's lease to expire, plus the workload's startup time")
     };
     let silence = format::duration(terms.usable().saturating_sub(terms.ending()));
     vec![
         takeover,
-        format!("a node stops its replica after {silence} without reaching a majority of the workload's relays"),
+        format!("a node stops its replica if it cannot reach a majority of the workload's relays for {silence}"),
     ]
 }
 
@@ -215,7 +214,7 @@ fn findings(workload: &Workload, status: &WorkloadStatus) -> Vec<Obstacle> {
     let name = &workload.name;
     let mut found = Vec::new();
     let mut add = |code, message: String, hint: String| found.push(finding(code, message, hint));
-    let look = || format!("See more: postroad workload show {name}");
+    let look = || format!("For details: postroad workload show {name}");
     if !matches!(status.state, WorkloadState::Running | WorkloadState::Stopped) {
         let reason = status.reason.clone().unwrap_or_default();
         add("AVAILABILITY_NOT_REACHED", format!("it is {}: {reason}", status.state.as_str()), look());
@@ -227,40 +226,40 @@ fn findings(workload: &Workload, status: &WorkloadStatus) -> Vec<Obstacle> {
     }
     for voter in &status.voters {
         if let Some(obstacle) = &voter.obstacle {
-            add("AVAILABILITY_FEW_RELAYS", format!("relay {} does not vote on it: {obstacle}", voter.relay), look());
+            add("AVAILABILITY_FEW_RELAYS", format!("relay {} cannot vote on it: {obstacle}", voter.relay), look());
         }
     }
     if losses::lacks_spare(workload, status) {
         let hint = if status.candidates.iter().any(|candidate| candidate.is_preparing) {
             format!("Wait until another node has the images: postroad workload show {name}")
         } else if workload.spec.on.is_empty() && workload.spec.containers.is_some() {
-            "Let another host run containers: set run = \"on\" and engine under [workload] in its postroad.toml"
+            "Enable containers on another host: set run = \"on\" and engine under [workload] in its postroad.toml"
                 .to_owned()
         } else if workload.spec.on.is_empty() {
-            "Let another host run workloads: set run = \"on\" under [workload] in its postroad.toml".to_owned()
+            "Enable workloads on another host: set run = \"on\" under [workload] in its postroad.toml".to_owned()
         } else {
             format!(
-                "Allow another node: postroad workload set {name} --on NODE; or, if it must stay on its host, turn \
-                 off failover: postroad workload disable {name}"
+                "Allow another node: postroad workload set {name} --on NODE. If it must stay on its host, disable \
+                 failover instead: postroad workload disable {name}"
             )
         };
-        add("AVAILABILITY_NO_SPARE", "no other node could run it now".to_owned(), hint);
+        add("AVAILABILITY_NO_SPARE", "no other node can currently run it".to_owned(), hint);
     }
     for (node, left) in &status.single_points {
         let missing = status.voters.iter().find(|voter| voter.obstacle.is_some());
         let hint = if status.unreached.is_empty()
             && let Some(voter) = missing
         {
-            format!("See why {} does not vote: postroad status", voter.relay)
+            format!("Find out why {} is not voting: postroad status", voter.relay)
         } else if status.unreached.is_empty() {
-            "A takeover needs three separate hosts. Bring back any that is down, or add one: postroad node add TARGET"
+            "Failover requires three separate hosts. Bring back any that are down, or add one: postroad node add TARGET"
                 .to_owned()
         } else if lacks_control_nodes(status, node) {
             "Bring back the control nodes that are down: postroad control list".to_owned()
         } else {
             format!("Bring back {}: postroad status", some(status.unreached.iter().map(|(node, _)| node)))
         };
-        add("AVAILABILITY_SINGLE_POINT", format!("it depends on the host of {node}: without that, {left}"), hint);
+        add("AVAILABILITY_SINGLE_POINT", format!("it cannot survive losing the host of {node}: {left}"), hint);
     }
     if let Some(original) = &status.original
         && let Some(problem) = &original.problem
@@ -272,14 +271,14 @@ fn findings(workload: &Workload, status: &WorkloadStatus) -> Vec<Obstacle> {
     for replica in &status.replicas {
         if let Some(gap) = &replica.gap {
             let hint = if is_untied {
-                format!("Turn the tie on: postroad workload set {name} --tie on")
+                format!("Have the kernel kill the containers with their keeper: postroad workload set {name} --tie on")
             } else if workload.spec.containers.is_some() {
                 "Run its node as root, on a host with only cgroup v2 and with kernel.yama.ptrace_scope below 3"
                     .to_owned()
             } else {
                 "Run its node as root, on a host with cgroup v2".to_owned()
             };
-            add("AVAILABILITY_WEAK_HOST", format!("on {} {gap}", replica.node), hint);
+            add("AVAILABILITY_WEAK_HOST", format!("on {}, {gap}", replica.node), hint);
         }
     }
     found
@@ -385,7 +384,7 @@ mod tests {
 
     #[test]
     fn the_last_line_admits_a_loss_that_is_not_survived() {
-        for (outcome, ending) in [("keeps-serving", "no problem was found"), ("stops", "some of the losses above")] {
+        for (outcome, ending) in [("keeps-serving", "no problems found"), ("stops", "some of the failures above")] {
             let checked = output(&running(&json!({ "control_nodes": { "outcome": outcome } })), Style::default());
             assert!(checked.human.ends_with(ending), "{}", checked.human);
             assert_eq!(checked.exit, None);
@@ -421,8 +420,8 @@ mod tests {
             status.candidates = serde_json::from_value(json!([{ "node": "b", "capacity": capacity }])).unwrap();
             status.need.cpu_percent = 10;
             let text = output(&workload, Style::default()).human;
-            assert!(text.contains("there is room for a failover"), "{text}");
-            assert_eq!(text.contains("a busy CPU only slows it down"), is_explained, "{text}");
+            assert!(text.contains("there is enough capacity for a failover"), "{text}");
+            assert_eq!(text.contains("a busy CPU would only slow it down"), is_explained, "{text}");
         }
     }
 
@@ -440,7 +439,7 @@ mod tests {
         let checked = output(&serde_json::from_value(workload).unwrap(), Style::default());
         let codes: Vec<_> = checked.data["notes"].as_array().unwrap().iter().map(|note| &note["code"]).collect();
         assert_eq!(codes, ["AVAILABILITY_UPDATE_GAP", "AVAILABILITY_UNTIED"]);
-        assert!(checked.human.ends_with("mind the notes above"), "{}", checked.human);
+        assert!(checked.human.ends_with("see the notes above"), "{}", checked.human);
         assert_eq!(checked.exit, None);
     }
 
@@ -478,14 +477,14 @@ mod tests {
             entry: None,
         };
         let text = output(&workload, Style::default()).human;
-        assert!(text.contains("a takeover waits 8 s") && text.contains("stops its replica after 3 s"), "{text}");
+        assert!(text.contains("failover takes 8 s") && text.contains("workload's relays for 3 s"), "{text}");
         workload.spec.policy.replicas = 3;
         let text = output(&workload, Style::default()).human;
-        assert!(text.contains("has been unreachable for 15 s"), "{text}");
+        assert!(text.contains("is unreachable for 15 s"), "{text}");
         workload.spec.policy = Policy::AVAILABLE;
         let text = output(&workload, Style::default()).human;
-        assert!(text.contains("so both may write"), "{text}");
-        assert!(text.contains("a replacement waits") && text.contains(NOT_COVERED), "{text}");
+        assert!(text.contains("two replicas may write"), "{text}");
+        assert!(text.contains("a replica is replaced") && text.contains(NOT_COVERED), "{text}");
         workload.spec.on = vec!["web-1".to_owned()];
         let text = output(&workload, Style::default()).human;
         assert!(text.contains("no failover: it runs only on web-1"), "{text}");

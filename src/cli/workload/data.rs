@@ -50,8 +50,8 @@ pub(super) fn lack_of_standby(workload: &Workload) -> (String, String) {
     let name = &workload.name;
     match data::owner(workload).filter(|_| data::has_data(&workload.spec)) {
         Some(owner) => (
-            format!("the data of {name} is only on {owner}"),
-            format!("To give it a standby: postroad workload set {name} --on NODE"),
+            format!("{name} has no standby: its data is only on {owner}"),
+            format!("To add a standby: postroad workload set {name} --on NODE"),
         ),
         None if workload.spec.containers.is_some() => {
             (format!("{name} has no data"), format!("See its mounts: postroad workload show {name}"))
@@ -59,7 +59,7 @@ pub(super) fn lack_of_standby(workload: &Workload) -> (String, String) {
         None => (
             format!("{name} has no data"),
             format!(
-                "If its program keeps some, name the directory: postroad workload set {name} --data-in /srv/{name}"
+                "If the program stores data, specify the directory: postroad workload set {name} --data-in /srv/{name}"
             ),
         ),
     }
@@ -96,12 +96,15 @@ pub(super) fn show(context: &Context, name: &Name) -> Result<Output, Failure> {
     }
     let every = duration(Duration::from_secs(data.copy_every_seconds));
     let pause = seconds(data.max_pause_ms);
-    line("copies", format!("every {every}, with a pause of at most {pause} s; they are no backup"));
+    line("copies", format!("every {every}, with a pause of at most {pause} s (copies are not backups)"));
     let promotion = match data.promote_after_seconds.zip(data.max_loss_seconds) {
         Some((after, loss)) => {
-            format!("automatic after {after} s of the owner's silence, if it loses at most {loss} s of writes")
+            format!(
+                "automatic after the owner has been unreachable for {after} s, if at most {loss} s of writes would be \
+                 lost"
+            )
         }
-        None => format!("only by you: postroad workload promote {name}"),
+        None => format!("manual: postroad workload promote {name}"),
     };
     line("promotion", promotion);
     if let Some(ended) = &data.outcome {
@@ -116,77 +119,83 @@ pub(super) fn show(context: &Context, name: &Name) -> Result<Output, Failure> {
 /// Prints the lines that are shared with `workload show`.
 pub(super) fn describe(name: &Name, data: &DataStatus, style: Style, line: &mut impl FnMut(&str, String)) {
     let node = |node: &String| {
-        if data.is_unreachable(node) { format!("{node}, which is {}", style.bad("unreachable")) } else { node.clone() }
+        if data.is_unreachable(node) { format!("{node} ({})", style.bad("unreachable")) } else { node.clone() }
     };
     line("owner", node(&data.owner));
-    let next = data.next_standby.as_ref().map(|next| format!("; {next} replaces it once it has a copy"));
+    let next = data.next_standby.as_ref().map(|next| format!("; {next} will replace it after receiving a copy"));
     match &data.standby {
         Some(standby) => line("standby", node(standby) + &next.unwrap_or_default()),
         None => line("standby", style.warning("none")),
     }
     if let Some(copy) = &data.copy {
         let age = format!("{} old", copy.age());
-        let age = if data.is_stale { style.bad(format!("{age} and stale")) } else { age };
+        let age = if data.is_stale { style.bad(format!("{age} (stale)")) } else { age };
         let taken = time_of_day(copy.taken);
         let files = plural(copy.files, "file");
         line(
             "copy",
             format!("{age}, taken at {taken}: {} in {files}, {} sent", bytes(copy.bytes), bytes(copy.sent_bytes)),
         );
-        line("pause", format!("{} ms for that copy", copy.pause_ms));
+        line("pause", format!("{} ms for the last copy", copy.pause_ms));
         if copy.differences > 0 {
             let files = plural(copy.differences, "file");
-            line("trouble", style.warning(format!("{files} differed when both hosts last compared everything")));
+            line("problem", style.warning(format!("{files} differed in the last full comparison of the two hosts")));
         }
     } else if data.standby.is_some() {
         line("copy", style.warning(data.copy_summary()));
     }
     if let Some(lack) = data.why_copy_is_incomplete() {
-        line("trouble", style.warning(lack));
+        line("problem", style.warning(lack));
     }
     for link in &data.stray_links {
-        line("trouble", style.warning(link.summary()));
+        line("problem", style.warning(link.summary()));
     }
     if let Some((standby, obstacle)) = data.standby.as_ref().zip(data.start_obstacle.as_ref()) {
-        line("trouble", style.warning(format!("{standby} could not start it: {obstacle}")));
+        line("problem", style.warning(format!("{standby} would be unable to start it: {obstacle}")));
     }
     if let Some(sending) = data.sending.as_ref().filter(|sending| data.change.is_none() && sending.total_bytes > 0) {
         line("sending", format!("to {}: {}", sending.to, sending.progress()));
     }
     if data.is_doubted {
-        line("trouble", style.warning("after the restore, nothing starts until its hosts have said who the owner is"));
+        line(
+            "problem",
+            style.warning(
+                "the cluster was restored, so nothing starts until the hosts report which of them is the owner",
+            ),
+        );
     }
     for trouble in &data.troubles {
-        line("trouble", style.warning(format!("{}: {}", trouble.node, trouble.reason)));
+        line("problem", style.warning(format!("{}: {}", trouble.node, trouble.reason)));
         if data.is_set_back && trouble.node == data.owner {
             line("next", format!("To accept its older files: postroad workload promote {name} {}", data.owner));
         } else if trouble.kind == DataFault::Lost && trouble.node == data.owner {
             line(
                 "next",
-                "If its disk is not mounted, mount it. The workload then starts, and loses nothing".to_owned(),
+                "If the disk is not mounted, mount it. The workload will then start with no data loss".to_owned(),
             );
         }
         if trouble.kind == DataFault::PauseTooShort {
-            line("next", format!("See the pause that it needs: postroad workload check {name}"));
+            line("next", format!("To see how long a pause it needs: postroad workload check {name}"));
         }
     }
     if data.change.is_none()
         && data.promotable().is_some()
         && (data.is_unreachable(&data.owner) || data.loss().is_some())
     {
-        let way = if data.is_set_back { "the standby's newer copy" } else { "the copy, and lose what is newer" };
-        line("next", format!("To go on with {way}: postroad workload promote {name}"));
+        let way =
+            if data.is_set_back { "the standby's newer copy" } else { "the standby's copy and lose all newer writes" };
+        line("next", format!("To continue from {way}: postroad workload promote {name}"));
     }
     for old in data.replaced.iter().filter(|old| !data.discarding.contains(&old.node)) {
         let since = relative_time(old.since, now());
-        line("replaced", format!("{} was the owner until {since}, and keeps its data", old.node));
+        line("replaced", format!("{} was the owner until {since}, and still has its data", old.node));
         // If the owner's data is unavailable, a former owner may have the newest remaining data.
         if !data.is_doubted && data.loss().is_none() && !data.is_unreachable(&data.owner) {
-            line("next", format!("To delete that: postroad workload data {name} --discard {}", old.node));
+            line("next", format!("To delete that data: postroad workload data {name} --discard {}", old.node));
         }
     }
     for discarding in &data.discarding {
-        line("discard", format!("{} is to delete its data", node(discarding)));
+        line("discard", format!("deletion is pending on {}", node(discarding)));
     }
 }
 
@@ -195,20 +204,23 @@ pub(super) fn introduction(workload: &Workload) -> Vec<String> {
     let Some((data, name)) = data::status(workload).zip(Some(&workload.name)) else { return Vec::new() };
     let owner = &data.owner;
     let Some(standby) = data.next_standby.as_ref().or(data.standby.as_ref()) else {
-        return vec![format!("{owner} owns its data, and no node stands by")];
+        return vec![format!("{owner} owns the data. There is no standby")];
     };
     let every = duration(Duration::from_secs(data.copy_every_seconds));
     let provided = some(mounts(&workload.spec, MountKind::Host).map(Mount::storage).collect_set());
     let mut lines = vec![format!(
-        "{owner} owns its data. {standby} stands by, and gets a copy every {every}: postroad workload data {name}"
+        "{owner} owns the data. The standby {standby} gets a copy every {every}. For details: postroad workload data \
+         {name}"
     )];
     let voters = workload.status.iter().flat_map(|status| &status.voters);
     let voters: Vec<&str> = voters.map(|voter| voter.relay.as_str()).collect();
     lines.push(fencing::describe_price(name.as_str(), &voters));
-    lines.extend((!provided.is_empty()).then(|| format!("Not copied, so provide it on each host: {provided}")));
+    lines.extend(
+        (!provided.is_empty()).then(|| format!("These are not copied, so provide them on each host: {provided}")),
+    );
     lines.push(format!(
-        "This is no failover, and no backup off the cluster. If {owner} is lost, you recover by a promotion, which loses what is newer \
-         than the copy: postroad workload promote {name}"
+        "A standby is neither failover nor an off-cluster backup. If {owner} is lost, promote the standby, which loses \
+         all writes since the last copy: postroad workload promote {name}"
     ));
     lines
 }
@@ -219,12 +231,12 @@ pub(super) fn remains(workload: &Workload) -> Vec<String> {
     if !data::has_data(&workload.spec) {
         return workload.status.iter().flat_map(kept::remains).collect();
     }
-    let mut lines = vec![format!("Its data stays on {owner}: {}", places(&workload.spec))];
+    let mut lines = vec![format!("Its data remains on {owner}: {}", places(&workload.spec))];
     if let Some(data) = data::status(workload) {
         let standbys = data.standby.iter().chain(&data.next_standby);
-        lines.extend(standbys.map(|node| format!("What was copied to {node} stays there, in the same places")));
+        lines.extend(standbys.map(|node| format!("The copy on {node} remains in the same locations")));
         let former = data.replaced.iter().map(|old| &old.node);
-        lines.extend(former.map(|node| format!("The data of the former owner {node} stays there, in the same places")));
+        lines.extend(former.map(|node| format!("The data on the former owner {node} remains in the same locations")));
     }
     lines.extend(workload.status.iter().flat_map(kept::remains));
     lines
@@ -238,29 +250,33 @@ pub(super) fn discard(context: &Context, name: &Name, node: &str, yes: bool) -> 
     // Check that the node exists, so that the prompt does not describe a mistyped name as a standby.
     client.send(endpoint::NODE_SHOW.request(segment(node)?))?;
     let whose = match data.replaced.iter().find(|old| old.node == node) {
-        Some(_) => "It was the owner, so what was written there after its last copy exists nowhere else",
-        None => "That is its copy",
+        Some(_) => "It is a former owner, so anything written there after its last copy exists nowhere else",
+        None => "This is its copy of the data",
     };
-    let what = format!("{node} deletes all that it has of {name} in {places}. {whose}");
+    let what = format!("{node} will delete all data of {name} in {places}. {whose}");
     // The cluster also rejects this, but do not rely on that after the user has confirmed.
     if data.owner == node {
-        return Err(Failure::refused(code::DATA_IN_THE_WAY.as_str(), format!("{node} owns the data of {name}"))
-            .hint(format!("See which other nodes have some: postroad workload data {name}")));
+        return Err(Failure::refused(
+            code::DATA_IN_THE_WAY.as_str(),
+            format!("cannot discard the data of {name} on {node}, because that node is the owner"),
+        )
+        .hint(format!("To see which other nodes have data: postroad workload data {name}")));
     }
     confirm_by(node, yes, &printable(&what))?;
     let order = WorkloadDataOrder::Discard { node: node.to_owned() };
     let answer = client.send(endpoint::WORKLOAD_DATA_ORDER.with(name, &order))?;
-    ProgressOutput::new(context.style, context.global.json).line(printable(&format!("{node} deletes its data")));
+    ProgressOutput::new(context.style, context.global.json).line(printable(&format!("deleting the data on {node}")));
     let (outcome, view) = data::await_discard(&client, answer, node)?;
     let data = data::status(&view.workload);
     let human = if outcome == Outcome::Done {
-        format!("{node} has deleted its data of {name}: {places}")
+        format!("deleted the data of {name} on {node}: {places}")
     } else {
         let trouble = data.and_then(|data| data.trouble_of(node)).map(|trouble| trouble.reason.as_str());
         let silence = data.filter(|data| data.is_unreachable(node)).map(|_| "it is unreachable");
         let why = silence.or(trouble).map(|why| format!(": {why}")).unwrap_or_default();
         format!(
-            "{node} has not deleted its data yet{why}\nThe order stands. See how far it is: postroad workload data {name}"
+            "{node} has not deleted its data yet{why}\nThe deletion is still pending. Check its progress: postroad \
+             workload data {name}"
         )
     };
     Ok(outcome.mark(Output { human, ..view.answer }))

@@ -34,20 +34,24 @@ pub(super) fn disable(context: &Context, name: &Name, on: Option<&str>, yes: boo
     };
     let has_standby = data::status(&before).is_some();
     let mode = if has_standby { "without a standby" } else { "in available mode" };
-    let what = format!("workload {name} stays on {survivor} {mode}, and stops if that node fails");
+    let what = format!("workload {name} will run only on {survivor}, {mode}, and will stop if that node fails");
     confirm_by(name.as_str(), yes, &what)?;
     let adopted = before.status.as_ref().and_then(|status| status.original.as_ref());
     let left = adopted.map(|adopted| {
         let OriginalStatus { node, name: original, .. } = adopted;
         if adopted.is_lost() {
-            return format!("nothing was given back: the engine on {node} no longer has the original {original}");
+            return format!(
+                "the original {original} was not given back, because it no longer exists in the engine on {node}"
+            );
         }
-        format!("the original {original} stays stopped; to return to it: postroad workload disable {name} --on {node}")
+        format!(
+            "the original {original} remains stopped. To return to it: postroad workload disable {name} --on {node}"
+        )
     });
     let draft = failover::kept_on(&before, survivor);
     let changed = set_draft(context, &before, draft, &Following::default(), Subject::change, Undo::Printed)?;
     let output = await_move(context, &before, survivor, changed)?;
-    let human = format!("failover is off: workload {name} may run only on {survivor}, {mode}\n{}", output.human);
+    let human = format!("failover is disabled: workload {name} can run only on {survivor}, {mode}\n{}", output.human);
     let mut output = Output { human, ..output }.warn(left);
     let is_project =
         before.spec.containers.as_ref().is_some_and(|containers| containers.kind == ContainerKind::Compose);
@@ -57,7 +61,7 @@ pub(super) fn disable(context: &Context, name: &Name, on: Option<&str>, yes: boo
             Err(failure) => {
                 let why = printable(&failure.message);
                 let warning = format!(
-                    "{survivor} has written no Compose file of {name}: {why}. To try again, repeat this command"
+                    "could not export a Compose file for {name} on {survivor}: {why}. To retry, run this command again"
                 );
                 output = output.warn(Some(warning));
             }
@@ -70,8 +74,9 @@ pub(super) fn disable(context: &Context, name: &Name, on: Option<&str>, yes: boo
 fn export(context: &Context, name: &Name, node: &str) -> Result<String, Failure> {
     let path: String = jobs::run(&context.client()?, node, Task::ExportProject { workload: name.clone() })?;
     Ok(format!(
-        "{node} has an ordinary Compose project with the same data. To go on without Postroad:\n  postroad workload \
-         stop {name}\n  postroad workload remove {name}\n  docker compose --file {} up --detach    # on {node}",
+        "{node} now has a plain Compose project that uses the same data. To continue without Postroad:\n  postroad \
+         workload stop {name}\n  postroad workload remove {name}\n  docker compose --file {} up --detach    # on \
+         {node}",
         printable(&path)
     ))
 }
@@ -85,7 +90,7 @@ fn await_move(context: &Context, before: &Workload, survivor: &str, changed: Out
     if !has_to_move {
         return Ok(changed);
     }
-    ProgressOutput::new(context.style, context.global.json).line(format!("workload {name} moves to {survivor}"));
+    ProgressOutput::new(context.style, context.global.json).line(format!("moving workload {name} to {survivor}"));
     let mut output = waited(wait(context, name, after.status.as_ref(), Goal::ServedOnlyBy(survivor), None)?);
     if output.exit.is_some() {
         output.human = format!("it has not moved to {survivor} yet; {}", output.human);

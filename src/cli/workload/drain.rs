@@ -27,7 +27,7 @@ fn leave_dns(context: &Context, node: &str, progress: &ProgressOutput, warnings:
         let mut page = match context.call(endpoint::HEALTH_PAGE.request()) {
             Ok((page, _)) => page,
             Err(failure) => {
-                warnings.push(format!("could not check whether {node} has left DNS: {}", failure.message));
+                warnings.push(format!("could not check whether {node} was removed from DNS: {}", failure.message));
                 return true;
             }
         };
@@ -36,15 +36,17 @@ fn leave_dns(context: &Context, node: &str, progress: &ProgressOutput, warnings:
         let ips = some(first.left_out[node].iter().map(ToString::to_string));
         let names = some(page.names.iter().map(|name| &name.name));
         if page.names.iter().all(|name| name.is_published == Some(true)) {
-            progress.line(format!("{node} has left the DNS records of {names}"));
+            progress.line(format!("{node} was removed from the DNS records of {names}"));
             return true;
         }
         if page.judged_by.is_some() && first.is_published.is_none() {
-            warnings.push(format!("if you set DNS records by hand, remove those of {names} that lead to {ips}"));
+            warnings.push(format!("if you manage DNS manually, remove the records of {names} that point to {ips}"));
             return true;
         }
         if began.elapsed() >= DNS_WAIT {
-            warnings.push(format!("health.dns_command has not taken {ips} out of {names} yet: postroad status"));
+            warnings.push(format!(
+                "health.dns_command has not removed {ips} from {names} yet. For details: postroad status"
+            ));
             return false;
         }
         sleep(DNS_POLL_INTERVAL);
@@ -72,8 +74,10 @@ pub(in crate::cli) fn begin(context: &Context, node: &str) -> Result<Output, Fai
         progress.line(&output.human);
         if output.exit.is_some() {
             let name = &before.name;
-            let human =
-                format!("{name} has not moved yet, and the drain continues: postroad workload show {name}\n{undo}");
+            let human = format!(
+                "{name} has not moved yet, but the drain continues. Check its progress: postroad workload show \
+                 {name}\n{undo}"
+            );
             let data = json!({ "node": node, "moved": moved, "waits_for": output.data });
             return Ok(Output { data, human, ..output }.warn(warnings));
         }
@@ -90,6 +94,6 @@ pub(in crate::cli) fn begin(context: &Context, node: &str) -> Result<Output, Fai
 pub(in crate::cli) fn end(context: &Context, node: &str) -> Result<Output, Failure> {
     let node = segment(node)?;
     let output = context.send(endpoint::NODE_RESUME.request(node))?;
-    let human = format!("{node} may run workloads again; only workloads with --failback return to it automatically");
+    let human = format!("{node} can run workloads again. Only workloads with --failback move back automatically");
     Ok(Output { human, ..output })
 }

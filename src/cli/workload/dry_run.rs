@@ -38,8 +38,8 @@ const SEND_IMAGES: [&str; 2] = ["build", "push"];
 
 pub(super) fn set(context: &Context, name: &Name, flags: &Flags, yes: bool) -> Result<Output, Failure> {
     if let Some(flag) = SEND_IMAGES.into_iter().find(|flag| flags.has(flag)) {
-        let message = format!("--dry-run cannot try --{flag}, which sends images to the hosts");
-        return Err(Failure::usage(message).hint(format!("Leave --{flag} out to try the other flags")));
+        let message = format!("--dry-run cannot be used with --{flag}, which uploads images to the hosts");
+        return Err(Failure::usage(message).hint(format!("Remove --{flag} to preview the other changes")));
     }
     let client = context.client()?;
     let (before, _) = present::workload_to_change(&client, name)?;
@@ -90,7 +90,7 @@ pub(super) fn set(context: &Context, name: &Name, flags: &Flags, yes: bool) -> R
 fn check_storage(context: &Context, draft: &mut Draft) -> Result<Vec<String>, Failure> {
     let settled = &draft.mounts;
     mounts::ports::require_free(&context.client()?, &draft.name, settled)?;
-    let moved = settled.changed.iter().map(|change| format!("! {change}; the old data stays, and is not copied"));
+    let moved = settled.changed.iter().map(|change| format!("! {change}; the old data is kept, but not copied"));
     let refilled =
         settled.refills.iter().map(|refill| format!("~ the changed files are deployed to {}", refill.source));
     let lines = moved.chain(refilled).collect();
@@ -106,9 +106,9 @@ fn general_effect(before: &Workload, after: &Workload, update: &Update) -> Optio
     let line = if !before.status.as_ref().is_some_and(WorkloadStatus::is_wanted) {
         "it is stopped, so the change takes effect at its next start"
     } else if is_rollout && WorkloadKind::new(after.spec.kind()).has_services() {
-        "a rollout begins: only the listed services restart, and a revision that fails is rolled back"
+        "a rollout starts: only the listed services restart, and the revision is rolled back if it fails"
     } else if !is_rollout && update.effects.is_empty() {
-        "no rollout begins, and no replica has to move"
+        "no rollout starts, and no replica has to move"
     } else {
         return None;
     };
@@ -146,12 +146,14 @@ fn foresee(client: &Client, before: &Workload, mut after: Workload) -> Result<Re
     Subject { name, spec, owner, original: Vec::new() }.check(client, &mut report);
     check::stored::add_life(client, &after, &mut report);
     if lacks_relays {
-        let message = format!("failover needs {VOTERS_MIN} relays, and the cluster has {}", engines.relays);
-        let hint = "Add hosts, whose first three are relays: postroad node add root@HOST";
+        let message = format!("failover requires {VOTERS_MIN} relays, but the cluster has {}", engines.relays);
+        let hint = "Add hosts (the first three become relays): postroad node add root@HOST";
         report.notes.push(finding("AVAILABILITY_FEW_RELAYS", message, hint));
     }
     judge_nodes(before, spec, &hosts::list(client)?, &engines, &mut report);
-    report.promises.push(format!("what each loss would do is known after the change: postroad workload check {name}"));
+    report
+        .promises
+        .push(format!("to see which failures it survives, run this after the change: postroad workload check {name}"));
     Ok(report)
 }
 
@@ -166,7 +168,7 @@ fn judge_nodes(before: &Workload, spec: &WorkloadSpec, page: &HostPage, engines:
         };
         if !is_for_any {
             let message = format!("{} cannot run it: {obstacle}", host.node);
-            report.found.push(finding("AVAILABILITY_NODE_UNFIT", message, "Mend that node, or name another"));
+            report.found.push(finding("AVAILABILITY_NODE_UNFIT", message, "Fix that node, or choose another"));
         }
     }
     let wanted = u64::from(spec.policy.replicas);
@@ -175,7 +177,11 @@ fn judge_nodes(before: &Workload, spec: &WorkloadSpec, page: &HostPage, engines:
     if fit < wanted {
         report.found.push(finding("AVAILABILITY_NOT_REACHED", message, hint));
     } else if fit == wanted && spec.on.len() != 1 {
-        report.found.push(finding("AVAILABILITY_NO_SPARE", format!("{message}, so none is left to take over"), hint));
+        report.found.push(finding(
+            "AVAILABILITY_NO_SPARE",
+            format!("{message}, so there is no spare node for failover"),
+            hint,
+        ));
     }
 }
 
@@ -187,7 +193,7 @@ fn obstacle(before: &Workload, spec: &WorkloadSpec, host: &Host, engines: &Engin
         return known.obstacle.clone();
     }
     if !host.takes_workloads {
-        return Some("it is unreachable or drained, or its postroad.toml lets it run no workloads".to_owned());
+        return Some("it is unreachable or drained, or workloads are disabled in its postroad.toml".to_owned());
     }
     let containers = spec.containers.as_ref()?;
     let Some(found) = engines.hosts.iter().find(|found| found.id == host.id) else {
@@ -253,8 +259,8 @@ mod tests {
     fn the_promises_follow_the_new_list_of_nodes() {
         for (flags, expected) in [
             ("--on any --on b", "it has no failover: it runs only on b"),
-            ("--on b", "a takeover waits 8 s"),
-            ("--on b --data-in /srv/api", "a takeover needs a promotion"),
+            ("--on b", "failover takes 8 s"),
+            ("--on b --data-in /srv/api", "failover requires a promotion"),
         ] {
             let (before, after) = changed(flags);
             assert!(!keeps_status(&before.spec, &after.spec), "{flags}");

@@ -79,7 +79,7 @@ impl Exec {
             Some(status) => (Some(Kind::Failed), Some(format!("the command exited with status {status} on {node}"))),
             None => (Some(Kind::TimedOut), Some(format!("the command was killed after {} s on {node}", self.timeout))),
         };
-        let whole = (done.is_cut && !context.global.json).then(|| "with -i, all of it is passed on".to_owned());
+        let whole = (done.is_cut && !context.global.json).then(|| "to get the complete output, use -i".to_owned());
         Ok(Output { exit, ..answer(&node, &done) }.warn(whole).warn(end))
     }
 
@@ -92,8 +92,11 @@ impl Exec {
             if workload.spec.containers.is_some() || !is_refusal_of_a_process_by_release_0_2(&failure) {
                 return failure;
             }
-            Failure::refused("NODE_TOO_OLD", format!("{node} runs an earlier release, with exec only in containers"))
-                .hint("Upgrade it. See its release: postroad node list")
+            Failure::refused(
+                "NODE_TOO_OLD",
+                format!("{node} runs an older release, which supports exec only in containers"),
+            )
+            .hint("Upgrade that node. To see its release: postroad node list")
         })?;
         let stdout = decoded(&result.stdout_base64)?;
         let stderr = decoded(&result.stderr_base64)?;
@@ -134,7 +137,7 @@ impl Wanted {
         let wanted = replicas.filter(|replica| self.on.as_ref().is_none_or(|node| *node == replica.node));
         wanted.min_by_key(|replica| replica.obstacle.is_some()).map(|replica| replica.node.clone()).ok_or_else(|| {
             let place = self.on.as_ref().map(|node| format!(" on {}", printable(node))).unwrap_or_default();
-            Failure::refused("REPLICA_ABSENT", format!("no replica of {name} runs{place}"))
+            Failure::refused("REPLICA_ABSENT", format!("no replica of {name} is running{place}"))
                 .hint(format!("See where it runs: postroad workload show {name}"))
         })
     }
@@ -143,7 +146,7 @@ impl Wanted {
 /// Fails if the workload has no such service.
 pub(super) fn check_service(workload: &Workload, service: &str) -> Result<(), Failure> {
     let without = |what: &str| {
-        Failure::usage(format!("{} is {what}, and has no services", workload.name)).hint("Leave --service out")
+        Failure::usage(format!("{} is {what}, and has no services", workload.name)).hint("Remove --service")
     };
     let containers = workload.spec.containers.as_ref().ok_or_else(|| without("a process"))?;
     if containers.images.contains_key(service) {
@@ -153,20 +156,20 @@ pub(super) fn check_service(workload: &Workload, service: &str) -> Result<(), Fa
     if services.is_empty() {
         return Err(without("a single container"));
     }
-    Err(Failure::usage(format!("the services of {} are {services}", workload.name))
-        .hint("Name one of them with --service. A service whose profile is off is no part of the workload"))
+    Err(Failure::usage(format!("{} has no such service; its services are {services}", workload.name))
+        .hint("Pass one of them with --service. Services in a disabled profile are not part of the workload"))
 }
 
 /// Builds the `--json` result of a finished command.
 fn answer(node: &str, ExecOutput { exit_code, stdout, stderr, is_cut }: &ExecOutput) -> Output {
-    let cut = is_cut.then(|| "the command wrote more than is kept, so its output is incomplete".to_owned());
+    let cut = is_cut.then(|| "the command's output was truncated, because it exceeded the size limit".to_owned());
     let data = json!({ "node": node, "exit_code": exit_code, "stdout": stdout, "stderr": stderr, "is_cut": is_cut });
     Output::new(data, "").warn(cut)
 }
 
 fn decoded(base64: &str) -> Result<String, Failure> {
     let bytes = SecretValue::from_base64(base64)
-        .ok_or_else(|| Failure::failed("ANSWER_MALFORMED", "the command's output has not arrived whole"))?;
+        .ok_or_else(|| Failure::failed("ANSWER_MALFORMED", "the command's output was received incomplete"))?;
     Ok(String::from_utf8_lossy(bytes.expose()).into_owned())
 }
 

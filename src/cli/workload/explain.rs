@@ -18,7 +18,10 @@ type Reason = (String, bool, String);
 
 pub(super) fn output(workload: &Workload, style: Style) -> Output {
     let Some(status) = &workload.status else {
-        return Output::new(json!(null), format!("{}: this control node has no status for it yet", workload.name));
+        return Output::new(
+            json!(null),
+            format!("{}: this control node has no status for the workload yet", workload.name),
+        );
     };
     let reasons = reasons(&workload.spec, status);
     let next = promises(workload);
@@ -28,13 +31,13 @@ pub(super) fn output(workload: &Workload, style: Style) -> Output {
         let place = if *runs {
             "on"
         } else if is_unobserved(status, node) {
-            "perhaps on"
+            "possibly on"
         } else {
             "not on"
         };
         lines.push(format!("  {place} {node}: {why}"));
         lines.extend(room::capacity(status, node).map(|host| {
-            format!("    {}{}", room::free(host), if host.holds(status.need) { "" } else { ", which is too little" })
+            format!("    {}{}", room::free(host), if host.holds(status.need) { "" } else { ", which is not enough" })
         }));
     }
     lines.extend(status.reason.iter().map(|reason| format!("  it is {}: {reason}", status.state.as_str())));
@@ -75,18 +78,23 @@ fn why_here(spec: &WorkloadSpec, status: &WorkloadStatus, replica: &ReplicaStatu
     let mut before = spec.on.iter().take_while(|node| **node != replica.node).filter(|node| !runs(node));
     let why = match before.next() {
         _ if has_data(status, &replica.node) => "it has the data".to_owned(),
-        None if spec.on.is_empty() => "any node may run it, and it stays where it is healthy".to_owned(),
-        _ if spec.unordered => "its nodes have no order, and it stays where it is healthy".to_owned(),
-        None => "no free node comes before it in the workload's order".to_owned(),
-        Some(first) if is_unobserved(status, first) => format!("{first} is preferred, and its state is unknown"),
+        None if spec.on.is_empty() => "any node can run it, and a healthy replica is not moved".to_owned(),
+        _ if spec.unordered => "its nodes are unordered, and a healthy replica is not moved".to_owned(),
+        None => "it is the first free node in the workload's list".to_owned(),
+        Some(first) if is_unobserved(status, first) => format!("{first} is preferred, but its state is unknown"),
         Some(first) => {
             let known = status.candidates.iter().find(|candidate| candidate.node == *first);
             match (known.and_then(|known| known.obstacle.as_ref()), spec.policy.failback_delay_seconds) {
                 (Some(obstacle), _) => format!("{first} is preferred, but {obstacle}"),
                 (None, Some(delay)) => {
-                    format!("{first} is preferred, and gets it back after being healthy for {delay} s")
+                    format!(
+                        "{first} is preferred, and the workload fails back once that node has been healthy for {delay} \
+                         s"
+                    )
                 }
-                (None, None) => format!("{first} is preferred, but gets it back only by a move or with --failback"),
+                (None, None) => {
+                    format!("{first} is preferred, but the workload only returns there with a move or --failback")
+                }
             }
         }
     };
@@ -105,23 +113,23 @@ fn why_not(status: &WorkloadStatus, candidate: &CandidateStatus) -> String {
     {
         let is_standby = data.standby.as_ref() == Some(&candidate.node);
         let role = if is_standby { "it is the standby, and " } else { "" };
-        return format!("{role}only the owner of the data, {}, may run a replica", data.owner);
+        return format!("{role}only the owner of the data, {}, can run a replica", data.owner);
     }
     if let Some((at, failure)) = &candidate.failure {
         return format!("its last replica stopped {}: {failure}", relative_time(*at, now()));
     }
     if !status.is_wanted() {
-        return "the workload is not to run".to_owned();
+        return "the workload is not supposed to be running".to_owned();
     }
     if status.data.is_some() {
-        return "it has the data, but its replica does not run".to_owned();
+        return "it has the data, but its replica is not running".to_owned();
     }
     if status.replicas.is_empty() {
         return "no replica has started there".to_owned();
     }
     match status.wanted {
-        1 => "one replica runs at a time".to_owned(),
-        wanted => format!("{wanted} replicas are wanted"),
+        1 => "only one replica runs at a time".to_owned(),
+        wanted => format!("only {wanted} replicas are requested"),
     }
 }
 
@@ -161,7 +169,7 @@ mod tests {
     fn without_a_leader_a_silent_node_may_run_the_replica() {
         let owner = json!({ "node": "fra-1", "obstacle": "it is unreachable" });
         let text = explain("unknown", &json!([]), &owner);
-        assert!(text.contains("perhaps on fra-1: it is unknown whether a replica runs there"), "{text}");
+        assert!(text.contains("possibly on fra-1: it is unknown whether a replica runs there"), "{text}");
         let text = explain("down", &json!([]), &owner);
         assert!(text.contains("not on fra-1: it is unreachable"), "{text}");
     }

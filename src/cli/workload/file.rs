@@ -95,7 +95,7 @@ mod tests {
         let (_, flags) = parse(Path::new("a.toml"), &format!("{head}compose = \"a, b\"\nhost = \"AMS-1\"\n")).unwrap();
         assert_eq!(flags.compose(), ["a", "b"].map(Path::new));
         assert_eq!(flags.host(), Some("ams-1"));
-        assert!(parsed(&format!("{head}compose = []\n")).unwrap_err().contains("name at least one file"));
+        assert!(parsed(&format!("{head}compose = []\n")).unwrap_err().contains("list at least one file"));
         assert!(parsed(&format!("{head}image = \"a b\"\n")).unwrap_err().contains("api.toml:4:9"));
     }
 
@@ -197,7 +197,7 @@ mod tests {
             ("[workload]\nstop_signal = \"KILL\"\n", "it must be one of SIGTERM"),
             ("[secret_files]\n\"../a\" = \"db\"\n", "must be a file name"),
             ("[environment]\nA = [1]\n", "environment.A is a list"),
-            ("[environment]\n\"A=\" = 1\n", "must have no ="),
+            ("[environment]\n\"A=\" = 1\n", "must not contain ="),
             ("[workload]\nname = \"api\"\nrun = \"/a\"\n[from]\na = \"a.org\"\n", "api.toml:5:5: from.a is"),
         ] {
             let error = parsed(text).unwrap_err();

@@ -101,7 +101,7 @@ impl<'a> Follower<'a> {
         }
         let (written, unread) = match failed_output {
             Ok(written) => (written, None),
-            Err(failure) => (None, Some(format!("the replica's output was not read: {}", failure.message))),
+            Err(failure) => (None, Some(format!("could not read the replica's output: {}", failure.message))),
         };
         let history = if silence.is_none() { self.history_after_rollback(&view) } else { None };
         let output = report(outcome, &view, written.as_deref(), history.as_ref());
@@ -137,7 +137,7 @@ fn in_transition(replica: &ReplicaStatus, rollout: Option<&RolloutStatus>) -> Op
     let rollout = rollout.filter(|rollout| seems_healthy && rollout.revision == revision)?;
     match rollout.state {
         RolloutState::Proving => Some(format!("revision {revision} is on trial")),
-        RolloutState::RollingBack => Some(format!("revision {revision} is to be replaced")),
+        RolloutState::RollingBack => Some(format!("revision {revision} will be replaced")),
         _ => None,
     }
 }
@@ -175,7 +175,7 @@ impl Printer {
         match progress {
             Progress::Continues(view) => self.print_view(view),
             Progress::Silence(failure) => self.output.line(format!("still waiting: {}", printable(&failure.message))),
-            Progress::Queued(name) => self.output.line(format!("workload {name} restarts after its rollout")),
+            Progress::Queued(name) => self.output.line(format!("workload {name} will restart after its rollout")),
         }
     }
 
@@ -192,7 +192,10 @@ impl Printer {
                 rollout.summary()
             };
             let headline = if is_on_trial && workload.status.as_ref().is_some_and(|status| status.awaits_command) {
-                format!("workload {}: revision {} waits for its command", workload.name, rollout.revision)
+                format!(
+                    "workload {}: revision {} is waiting for its --before-rollout command",
+                    workload.name, rollout.revision
+                )
             } else {
                 format!("workload {}: {course}{time}", workload.name)
             };
@@ -212,7 +215,7 @@ impl Printer {
         let mut now = describe_nodes(status);
         // A standby has no replica to report.
         for node in self.placements.keys().filter(|node| !self.preparing.contains(node)) {
-            now.entry(node.clone()).or_insert_with(|| "no replica is reported".to_owned());
+            now.entry(node.clone()).or_insert_with(|| "no replica reported".to_owned());
         }
         for (node, line) in now.iter().filter(|(node, line)| self.placements.get(*node) != Some(*line)) {
             self.output.line(format!("  {node}: {line}"));

@@ -24,45 +24,46 @@ pub(super) fn give_back(
     let name = &workload.name;
     let place = format!("{} on {}", original.name, original.node);
     let is_updated = workload.status.as_ref().and_then(|status| status.revision).is_some_and(|revision| revision > 1);
-    let version = if is_updated { ", without the updates since its adoption" } else { "" };
+    let version = if is_updated { ", without the updates made since its adoption" } else { "" };
     let images = if is_updated { other_images(&present::history(&context.client()?, name)?.0) } else { None };
     let first = images.as_ref().map_or_else(String::new, |images| format!("{images}. "));
     let what = format!(
-        "{first}{place} is given back as it was{version}; all other replicas stop, and workload {name} is removed"
+        "{first}workload {name} will be removed, and all other replicas will stop. {place} will be given back as it \
+         was{version}"
     );
     confirm_by(name.as_str(), yes, &what)?;
     let (is_removed, last) = wait(context, workload)?;
     if is_removed {
-        let human = format!("{place} has its own restart policy again{version}, and workload {name} is removed");
+        let human = format!("workload {name} was removed, and {place} has its own restart policy again{version}");
         return Ok(Outcome::Done.mark(Output { human, ..last }).warn(images));
     }
     let status = read::<Workload>(&last)?.status;
     let step = status.as_ref().and_then(text::ways_out);
     let step =
-        step.unwrap_or_else(|| format!("The cluster keeps trying; see how far it is: postroad workload show {name}"));
+        step.unwrap_or_else(|| format!("The cluster keeps trying. Check its progress: postroad workload show {name}"));
     let why = status.and_then(|status| status.reason).map(|why| format!(": {why}")).unwrap_or_default();
-    let human = format!("{place} is not given back yet{why}\n{step}");
+    let human = format!("{place} has not been given back yet{why}\n{step}");
     Ok(Outcome::TimedOut.mark(Output { human, ..last }).warn(images))
 }
 
 /// Gives back the original after an adoption timed out, and returns the command's error.
 pub(super) fn undo_adoption(context: &Context, workload: &Workload) -> Failure {
     let name = &workload.name;
-    let why =
-        workload.status.as_ref().and_then(|status| status.reason.as_deref()).unwrap_or("it has not succeeded in time");
+    let why = workload.status.as_ref().and_then(|status| status.reason.as_deref()).unwrap_or("the adoption timed out");
     let failure = |end: &str| {
         let message = printable(&format!("{name} was not adopted: {why}. {end}")).into_owned();
         Failure::new(Kind::TimedOut, "ADOPTION_FAILED", message)
     };
     match wait(context, workload) {
-        Ok((true, _)) => failure("The original has its own restart policy again, and no workload is left")
-            .hint(format!("Mend that, and repeat the command. To look for obstacles: postroad workload check {name}")),
+        Ok((true, _)) => failure("The original's restart policy was restored, and the workload was removed").hint(
+            format!("Fix the cause, and run the command again. To check for problems: postroad workload check {name}"),
+        ),
         Ok((false, _)) => {
-            failure("The original is given back, and the workload is removed, once its node and engine work")
-                .hint(format!("See how far that is: postroad workload show {name}"))
+            failure("Once its node and engine are working, the original will be given back and the workload removed")
+                .hint(format!("Check its progress: postroad workload show {name}"))
         }
         Err(error) => failure(&format!("The original may not have been given back: {}", error.message))
-            .hint(format!("Give it back: postroad workload disable {name}")),
+            .hint(format!("To give it back: postroad workload disable {name}")),
     }
 }
 
@@ -74,7 +75,7 @@ fn wait(context: &Context, workload: &Workload) -> Result<(bool, Output), Failur
 
 /// Warns about images that changed since the adoption. An older version may corrupt data that a newer one has migrated.
 fn other_images(history: &WorkloadHistory) -> Option<String> {
-    const RISK: &str = "The original's images may not work with data that these have written";
+    const RISK: &str = "The original images may not work with data that the current images wrote";
     let images = |number: u32| {
         let revision = history.revisions.iter().find(|revision| revision.number == number)?;
         Some(&revision.spec.containers.as_ref()?.images)
@@ -83,7 +84,7 @@ fn other_images(history: &WorkloadHistory) -> Option<String> {
     let adopted = images(1);
     let line = |(service, image): (&String, &PinnedImage)| match adopted.and_then(|adopted| adopted.get(service)) {
         Some(old) if old.digest == image.digest => None,
-        Some(old) => Some(format!("{} in place of {}", pinned(service, image), pinned("", old))),
+        Some(old) => Some(format!("{} instead of {}", pinned(service, image), pinned("", old))),
         None => Some(pinned(service, image)),
     };
     let changed: Vec<String> = now.iter().filter_map(line).collect();
@@ -108,7 +109,7 @@ mod tests {
         };
         for (versions, expected) in [
             (&[(1, 15), (2, 16), (3, 15)][..], None),
-            (&[(1, 15), (2, 16)], Some("have changed since the adoption: db: pg:16 (16) in place of pg:15 (15). ")),
+            (&[(1, 15), (2, 16)], Some("have changed since the adoption: db: pg:16 (16) instead of pg:15 (15). ")),
             (&[(11, 16), (12, 16)], Some("may have changed since the adoption: db: pg:16 (16), web: pg:1 (1). ")),
         ] {
             let revision = |(number, tag): &(u32, u8)| {

@@ -18,11 +18,11 @@ pub(super) fn show(history: &WorkloadHistory, style: Style) -> String {
         match output {
             _ if !rollout.has_failed => {}
             Some(output) => lines.extend(text::failed_output(output).into_iter().map(|line| format!("  {line}"))),
-            None => lines.push("  For the failed replica's output, run this command on a control node".to_owned()),
+            None => lines.push("  To see the failed replica's output, run this command on a control node".to_owned()),
         }
     }
     if let Some(target) = history.rollback_target.filter(|target| *target != history.current) {
-        lines.push(format!("To return to revision {target}: postroad workload rollback {}", history.name));
+        lines.push(format!("To roll back to revision {target}: postroad workload rollback {}", history.name));
     }
     lines.join("\n")
 }

@@ -82,7 +82,8 @@ pub(super) fn resolve(
             description.images.retain(|service, _| !built.contains(service));
             let built = printable(&some(&built)).into_owned();
             draft.warnings.push(format!(
-                "{built}: the image is built, so its volumes were not checked. Add the project with --build"
+                "{built}: the image's volumes were not checked, because the image has to be built. Add the project \
+                 with --build"
             ));
         }
         project = Some(description);
@@ -106,7 +107,7 @@ pub(super) fn resolve(
         if !is_preview {
             print(context, progress);
         } else if let Progress::Pinning { reference, node } = progress {
-            waiting.progress(0.0, &printable(&format!("looking at {reference} on {node}")));
+            waiting.progress(0.0, &printable(&format!("inspecting {reference} on {node}")));
         }
     };
     let pinned = draft.resolve_images(&client, flags, project, containers, supply, &mut report);
@@ -136,8 +137,8 @@ pub(super) fn resolve(
     let added = update.added_services();
     if !added.is_empty() && !draft.spec.before_rollout.is_empty() {
         draft.warnings.push(format!(
-            "the command of --before-rollout runs before any service changes, so it cannot reach {}. If it has to, \
-             add new services in an update of their own first",
+            "the --before-rollout command cannot reach {}, because it runs before any service changes. If it needs to, \
+             add the new services in a separate update first",
             printable(&some(added))
         ));
     }
@@ -159,7 +160,7 @@ pub(super) fn settle_start_first(
         return Ok(());
     };
     let what = format!(
-        "{START_FIRST_IGNORED}. With it, each update runs the old and the new container of {} side by side",
+        "{START_FIRST_IGNORED}. Once it applies, each update runs the old and new containers of {} side by side",
         printable(&some(&services))
     );
     if !draft.is_declared && (yes || passphrase::is_interactive()) {
@@ -168,7 +169,7 @@ pub(super) fn settle_start_first(
     description.definition = Some(without);
     let files: Vec<String> = flags.compose().iter().map(|file| format!("--compose {}", quoted_path(file))).collect();
     let command = format!("postroad workload set {} {} --yes", draft.name, files.join(" "));
-    draft.warnings.push(format!("{what}. It stays ignored until you confirm it once: {}", printable(&command)));
+    draft.warnings.push(format!("{what}. It is ignored until you confirm it once: {}", printable(&command)));
     Ok(())
 }
 

@@ -132,7 +132,7 @@ impl Logs {
         }
         let mut warnings = Vec::new();
         if !output.warnings.is_empty() {
-            warnings.push(format!("{} is unreachable, and so is its log. These lines were read earlier", part.node));
+            warnings.push(format!("these log lines are cached, because {} is unreachable", part.node));
         }
         Ok((part, warnings))
     }
@@ -142,9 +142,9 @@ impl Logs {
         if failure.code != code::NODE_SILENT.as_str() {
             return failure;
         }
-        let message = format!("{node} is unreachable, and so is the log that {} has written there", self.workload);
+        let message = format!("cannot read the logs of {} on {node}, because that node is unreachable", self.workload);
         Failure { message, ..failure }
-            .hint("The log can be read again once that host is back. See what is known of it: postroad status")
+            .hint("The logs will be available again when the host is back. Check its state: postroad status")
     }
 
     /// Prints the `waiting` lines and then follows new ones. Unreachable nodes are retried.
@@ -184,14 +184,13 @@ impl Logs {
         let path = output_file(&context.locate_node()?.node.data, &self.workload);
         let unreadable = |error: io::Error| {
             if error.kind() == io::ErrorKind::NotFound {
-                return Failure::not_found(
-                    "LOGS_ABSENT",
-                    format!("no replica of {name} has written anything on this host"),
-                )
-                .hint("A running node can ask the other hosts. See how to start or reach one: postroad status");
+                return Failure::not_found("LOGS_ABSENT", format!("there are no logs of {name} on this host")).hint(
+                    "Reading logs from other hosts requires a running node. To see how to start or reach one: postroad \
+                     status",
+                );
             }
             Failure::failed("LOGS_UNREADABLE", format!("could not read {}: {error}", path.display()))
-                .hint("Run it as the user that runs the node")
+                .hint("Run the command as the user that runs the node")
         };
         let read = |place: OutputPlace| -> Result<WorkloadOutput, Failure> {
             let timed = output_log::read_timed(&path, &place).map_err(unreadable)?;
@@ -203,8 +202,7 @@ impl Logs {
         let mut part = read(OutputPlace::Newest)?;
         let warnings = self.filter().select(&mut part, |before| read(OutputPlace::Before(before.to_owned())));
         let lines: Vec<_> = part.lines.iter().map(|line| plain_line(line)).collect();
-        let warning =
-            "it is unknown where the workload runs now: these lines are only from this host's replicas".to_owned();
+        let warning = "showing only this host's logs, because it is unknown where the workload is running".to_owned();
         let data = json!({ "logs": [{ "lines": lines, "times": part.times }] });
         Ok(Output::new(data, lines.join("\n")).warn([warning]).warn(warnings))
     }

@@ -61,11 +61,11 @@ fn answer_without_running(words: &[String]) -> Option<(String, bool)> {
     match parser().try_get_matches_from(words).and_then(|parsed| Command::from_arg_matches(&parsed)) {
         Err(error) => Some((error.to_string(), error.use_stderr())),
         Ok(Command { verb: Verb::Mcp | Verb::Logs(Logs { follow: true, .. }) }) => {
-            let failure = Failure::usage("this command does not end, so it would never answer");
+            let failure = Failure::usage("this command cannot be run as a tool, because it never exits");
             Some(failed(&failure.hint("Run it in a terminal")))
         }
         Ok(Command { verb: Verb::Restore(Restore { to: Some(_), .. }) }) => {
-            let failure = Failure::usage("--to writes outside the workload, which only an operator may ask for");
+            let failure = Failure::usage("--to cannot be used from a tool, because it writes outside the workload");
             Some(failed(&failure.hint("Run it in a terminal")))
         }
         Ok(_) => None,
@@ -122,7 +122,7 @@ impl Server {
             }
             Err(error) => error.to_string(),
         };
-        failed(&Failure::failed("NO_RUNTIME", format!("the command gave no answer: {why}")))
+        failed(&Failure::failed("NO_RUNTIME", format!("the command produced no output: {why}")))
     }
 }
 
@@ -158,7 +158,7 @@ impl ServerHandler for Server {
         context: RequestContext<RoleServer>,
     ) -> Result<CallToolResponse, ErrorData> {
         let call = tools::call(&request.name, request.arguments.unwrap_or_default())
-            .ok_or_else(|| ErrorData::invalid_params("there is no such tool", None))?;
+            .ok_or_else(|| ErrorData::invalid_params("unknown tool", None))?;
         // Since protocol revision 2025-11-25, schema violations are also returned as a failed tool result. Older
         // revisions expect a protocol error.
         let is_older =

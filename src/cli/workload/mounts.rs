@@ -95,7 +95,7 @@ pub(super) fn store_configs(
             }
             None => archive::for_definition(path).map_err(|error| error.to_string()),
         };
-        let too_large = || "the definition has no room for its files".to_owned();
+        let too_large = || "its files are too large for the definition".to_owned();
         match packed.and_then(|packed| with_files(definition, &packed).ok_or_else(too_large)) {
             Ok((larger, digest)) => {
                 *definition = larger;
@@ -104,7 +104,7 @@ pub(super) fn store_configs(
             }
             Err(why) if is_required => {
                 let message = format!("{} cannot be stored as config: {why}", mount.name);
-                let hint = format!("Mend that, or keep the files on the node: --mount {}=data", mount.name);
+                let hint = format!("Fix the cause, or keep the files on the node with --mount {}=data", mount.name);
                 return Err(Failure::refused("WORKLOAD_INVALID", printable(&message)).hint(printable(&hint)));
             }
             Err(_) => {}
@@ -166,7 +166,7 @@ pub(super) fn settle(
             wanted_ports = published(definition);
         }
         if choice.is_some() && !draft.is_preview && !wanted_ports.is_empty() {
-            draft.warnings.push(format!("the project's ports are published on {node}, as Compose would publish them"));
+            draft.warnings.push(format!("the project's ports are published on {node}, as they would be with Compose"));
         }
     }
     if let Some(warning) = &port_warning {
@@ -203,7 +203,7 @@ pub(super) fn settle(
     };
     if let Some(word) = kinds.keys().find(is_unknown) {
         let words = some(settled.mounts.iter().map(Mount::word));
-        let hint = if words.is_empty() { "Leave --mount out".to_owned() } else { format!("Name one of {words}") };
+        let hint = if words.is_empty() { "Remove --mount".to_owned() } else { format!("Use one of {words}") };
         return Err(Failure::usage(printable(&format!("{name} has no mount {word}"))).hint(printable(&hint)));
     }
     spec.mounts.clone_from(&settled.mounts);
@@ -261,7 +261,7 @@ pub(super) fn check_anchor(draft: &Draft, containers: &ContainerSpec) -> Result<
 pub(super) fn provide(context: &Context, draft: &mut Draft, yes: bool) -> Result<(), Failure> {
     let settled = std::mem::take(&mut draft.mounts);
     if !settled.changed.is_empty() {
-        let what = format!("{}. The old data stays on the node, and is not copied", settled.changed.join("; "));
+        let what = format!("{}. The old data remains on the node, but is not copied", settled.changed.join("; "));
         confirm(yes, &printable(&what))?;
     }
     // Without a node, all sources are `host` mounts, which each node checks during its preparation.
@@ -278,8 +278,8 @@ pub(super) fn provide(context: &Context, draft: &mut Draft, yes: bool) -> Result
     }
     if !left_behind.is_empty() && draft.original.is_none() && settled.changed.is_empty() {
         let hint = format!(
-            "To keep that data, start the project with Compose and run: postroad workload adopt {}. To do without it, \
-             add --yes",
+            "To keep that data, start the project with Compose and run: postroad workload adopt {}. To continue \
+             without it, add --yes",
             draft.name
         );
         confirm(yes, &left_behind.join("; ")).map_err(|failure| failure.hint(hint))?;
@@ -332,12 +332,12 @@ impl Provider<'_> {
             writers.iter().find(|writer| writer.is_live && writer.source == mount.source)
         {
             let message = format!(
-                "the container {container} on {node} uses {}, and a second program could ruin that data",
+                "container {container} on {node} is using {}, and a second program could corrupt that data",
                 mount.storage()
             );
             let hint = format!(
-                "Take it over: postroad workload adopt {}. Otherwise remove that container, or declare that both may \
-                 write there, with --mount {}=host",
+                "To adopt it: postroad workload adopt {}. Otherwise, remove that container, or allow both to write \
+                 there with --mount {}=host",
                 if project.is_empty() { container } else { project },
                 mount.word()
             );
@@ -348,7 +348,11 @@ impl Provider<'_> {
         let earlier =
             writers.iter().find(|writer| writer.project == self.workload.as_str() && writer.source != mount.source);
         Ok(earlier.map(|Writer { container, source, .. }| {
-            format!("{} gets {}, and not {source}, in which {container} has its data", mount.place(), mount.storage())
+            format!(
+                "{} will use {} instead of {source}, where {container} stores its data",
+                mount.place(),
+                mount.storage()
+            )
         }))
     }
 
@@ -371,7 +375,8 @@ impl Provider<'_> {
         if was_there {
             let is_own = self.made.iter().any(|made| Path::new(&mount.source).starts_with(made));
             let is_news = new.wanted.state == SourceState::Open && mount.kind == MountKind::Data && !is_own;
-            let mut note = format!("{node} has {} already, and {} uses the data in it", mount.storage(), mount.place());
+            let mut note =
+                format!("{} already exists on {node}, so {} uses the existing data", mount.storage(), mount.place());
             if is_in_directory && !afar::is_empty(Path::new(&new.local)) {
                 note = format!("{note}; {} was not copied", new.local);
             }
@@ -380,11 +385,11 @@ impl Provider<'_> {
         let is_filled = is_in_directory && Path::new(&new.local).exists();
         if creation.is_none() && !is_filled {
             let what = if is_in_directory {
-                format!("this machine lacks {}", new.local)
+                format!("{} does not exist on this machine", new.local)
             } else {
-                format!("{node} lacks {}", mount.storage())
+                format!("{} does not exist on {node}", mount.storage())
             };
-            let message = format!("{what}, which has to exist for {}", mount.place());
+            let message = format!("{what}, but {} requires it", mount.place());
             return Err(Failure::refused(code::AVAILABILITY_HAS_MOUNTS.as_str(), printable(&message))
                 .hint("Create it, and run this command again"));
         }
@@ -399,8 +404,8 @@ impl Provider<'_> {
             self.made.push(mount.source.clone());
             if is_filled && !afar::is_empty(Path::new(&new.local)) && is_afar(self.client) {
                 return Ok(Some(format!(
-                    "{} was copied from this machine to {} on {node}. From now on the two are apart: an update \
-                     copies only small files, and only until that copy is changed",
+                    "{} was copied from this machine to {} on {node}. The two are not kept in sync: an update copies \
+                     only small files, and only while the node's copy is unmodified",
                     mount.name, mount.source
                 )));
             }
@@ -409,8 +414,8 @@ impl Provider<'_> {
         let is_renamed = mount.origin == MountOrigin::Volume && !new.local.is_empty() && new.local != mount.source;
         if is_renamed && self.ask(StorageTask::Volume { name: new.local.clone(), creation: None })? {
             return Ok(Some(format!(
-                "{} gets {}, which is new. To use the volume {2} that {node} has, give volumes.{3} `name: {2}` and \
-                 `external: true`",
+                "{} gets {}, which is new. To use the existing volume {2} on {node}, set `name: {2}` and `external: \
+                 true` under volumes.{3}",
                 mount.place(),
                 mount.storage(),
                 new.local,
@@ -429,7 +434,7 @@ impl Provider<'_> {
         archive::for_node(local, parts).and_then(|mut parts| parts.flush()).map_err(|error| {
             let message = format!("could not copy {} to {}: {error}", local.display(), self.node);
             Failure::failed("STORAGE_FAILED", printable(&message))
-                .hint("Mend that; or copy it to the node yourself, and mount it by its absolute path there")
+                .hint("Fix the cause, or copy it to the node manually and mount it by its absolute path on the node")
         })
     }
 }

@@ -25,7 +25,7 @@ pub(super) fn move_to(context: &Context, name: &Name, to: &str, detach: bool) ->
     if plan::data::status(&before).is_some() {
         data::follow::move_to(context, answer, to, detach)
     } else if detach {
-        let human = format!("The move continues. See how far it is: postroad workload show {name}");
+        let human = format!("The move continues. Check its progress: postroad workload show {name}");
         let accepted = context.send(endpoint::WORKLOAD_ORDER.with(name, &wanted));
         accepted.map(|answer| Outcome::Detached.mark(Output { human, ..answer }))
     } else {
@@ -54,7 +54,7 @@ pub(super) fn order(context: &Context, name: &Name, order: &WorkloadOrder) -> Re
         (WorkloadOrder::Reload, None) => {
             let status = read::<Workload>(&output)?.status;
             output.warnings.extend(status.iter().flat_map(unreached));
-            output.human = format!("{}\nIts replicas got the reload signal", output.human);
+            output.human = format!("{}\nSent the reload signal to its replicas", output.human);
         }
         _ => {}
     }
@@ -64,11 +64,11 @@ pub(super) fn order(context: &Context, name: &Name, order: &WorkloadOrder) -> Re
 pub(super) fn remove(context: &Context, name: &Name, yes: bool, force: bool) -> Result<Output, Failure> {
     let what = if force {
         format!(
-            "workload {name} is removed; a replica on a node that is cut off may keep running until the node learns \
+            "workload {name} will be removed. A replica on an unreachable node may keep running until that node learns \
              of the removal"
         )
     } else {
-        format!("workload {name} is removed")
+        format!("workload {name} will be removed")
     };
     confirm(yes, &what)?;
     let warnings = if force { stop_first(context, name)? } else { Vec::new() };
@@ -87,14 +87,15 @@ pub(super) fn remove(context: &Context, name: &Name, yes: bool, force: bool) -> 
             let name = original.name;
             let node = original.node;
             format!(
-                "\nIts original {name} stays stopped on {node}, without a restart policy; docker update --restart sets one"
+                "\nIts original {name} remains stopped on {node}, with no restart policy. To set one, use docker \
+                 update --restart"
             )
         }
         // Flags cannot recreate a stored definition.
         None if is_defined => String::new(),
         None => format!("\nTo add it again: {}", command_line(name, &workload.spec)),
     };
-    output.human = format!("workload {name} is removed{data}{rest}");
+    output.human = format!("workload {name} was removed{data}{rest}");
     Ok(output.warn(warnings))
 }
 

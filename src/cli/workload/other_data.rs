@@ -43,14 +43,14 @@ impl DataChange {
         let Self { from, to, .. } = self;
         let returned = some(&self.returned);
         let left = some(&self.left);
-        let stays = format!("What revision {from} has written there stays on the node");
+        let stays = format!("The data that revision {from} wrote there remains on the node");
         let sentence = match (self.returned.is_empty(), self.left.is_empty()) {
             (true, true) => return None,
             (true, false) => format!("revision {to} does not use {left}. {stays}"),
             (false, true) => {
-                format!("revision {to} returns to other data: {returned}, which revision {from} has not used")
+                format!("revision {to} uses different data: {returned}, which revision {from} did not use")
             }
-            (false, false) => format!("revision {to} returns to other data: {returned} in place of {left}. {stays}"),
+            (false, false) => format!("revision {to} uses different data: {returned} instead of {left}. {stays}"),
         };
         Some(printable(&sentence).into_owned())
     }
@@ -104,7 +104,7 @@ mod tests {
     #[test]
     fn a_rollback_asks_only_if_a_service_gets_other_data() {
         let old = volume("pg15", "/db");
-        let swapped = "revision 1 returns to other data: the volume pg15 in place of the volume pg17";
+        let swapped = "revision 1 uses different data: the volume pg15 instead of the volume pg17";
         let scratch = Mount { kind: MountKind::Scratch, ..old.clone() };
         let part = Mount { subpath: "17".to_owned(), ..old.clone() };
         for (newer, older, words, asks) in [
@@ -112,8 +112,8 @@ mod tests {
             (vec![volume("pg15", "/data")], vec![old.clone()], "", false),
             (vec![volume("pg17", "/db")], vec![old.clone()], swapped, true),
             (vec![volume("pg17", "/data")], vec![old.clone()], swapped, true),
-            (vec![part], vec![old.clone()], "the volume pg15 in place of 17 in the volume pg15", true),
-            (vec![scratch.clone()], vec![old.clone()], "the volume pg15, which revision 2 has not used", true),
+            (vec![part], vec![old.clone()], "the volume pg15 instead of 17 in the volume pg15", true),
+            (vec![scratch.clone()], vec![old.clone()], "the volume pg15, which revision 2 did not use", true),
             (vec![old.clone()], vec![scratch], "revision 1 does not use the volume pg15", true),
             (vec![old.clone(), volume("wal", "/wal")], vec![old.clone()], "does not use the volume wal", false),
         ] {

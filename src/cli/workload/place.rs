@@ -134,7 +134,7 @@ impl Choice {
         for host in &candidates {
             let task = Task::Storage(StorageTask::Measure(measure.clone()));
             let measured: Measured = jobs::run(&client, &host.node, task)
-                .map_err(|failure| failure.hint("Name the node that has the data: --on NODE"))?;
+                .map_err(|failure| failure.hint("Specify the node that has the data with --on NODE"))?;
             holders.extend(measured.roots.iter().any(|root| root.is_there).then(|| host.node.clone()));
         }
         place(context, draft, "keeps data on its node", &candidates, &holders)
@@ -144,7 +144,8 @@ impl Choice {
 fn place(context: &Context, draft: &mut Draft, need: &str, hosts: &[&Host], holders: &[String]) -> Result<(), Failure> {
     if let Some((node, why)) = hosts::only_node(hosts, holders)? {
         if !draft.is_preview {
-            let line = format!("{} {need}, so it stays on {node}, {why}. To choose another: --on NODE", draft.name);
+            let line =
+                format!("{} {need}, so it stays on {node}, {why}. To choose another node, use --on NODE", draft.name);
             ProgressOutput::new(context.style, context.global.json).line(printable(&line));
         }
         draft.spec.on = vec![node];

@@ -96,8 +96,8 @@ fn name_by_directory(file: &Path) -> Result<Name, Failure> {
     let directory = file.parent().and_then(Path::file_name).unwrap_or_default().to_string_lossy().to_lowercase();
     let name = directory.replace(|letter: char| !letter.is_ascii_alphanumeric(), "-");
     name.trim_matches('-').parse().map_err(|_| {
-        Failure::usage("the project's directory gives no name for a workload")
-            .hint("Name it: postroad workload check NAME --compose FILE")
+        Failure::usage("cannot derive a workload name from the project's directory")
+            .hint("Specify a name: postroad workload check NAME --compose FILE")
     })
 }
 
@@ -181,13 +181,13 @@ impl Preview {
             lines.extend(format_group(topic.label(), &findings, style));
         }
         let next = if self.found.is_empty() {
-            "To add it, run the same command with add and the workload's name"
+            "To add it, run the same command with add instead of check, and include the workload's name"
         } else {
             "Fix the problems marked with ! first"
         };
         lines.push(next.to_owned());
         if !is_verbose && !self.differences.is_empty() {
-            lines.push(style.dim("For the differences that apply to most projects, add --verbose"));
+            lines.push(style.dim("To also see the differences that apply to most projects, add --verbose"));
         }
         lines.join("\n")
     }
@@ -226,7 +226,7 @@ mod tests {
             "           - C is unset",
             "             Set it",
             "Fix the problems marked with ! first",
-            "For the differences that apply to most projects, add --verbose",
+            "To also see the differences that apply to most projects, add --verbose",
         ];
         assert_eq!(short.human, expected.join("\n"));
         assert_eq!(short.exit, Some(Kind::Failed));

@@ -37,7 +37,7 @@ pub(super) fn check(flags: &Flags) -> Result<(), Failure> {
         return Ok(());
     }
     if !flags.has_source() {
-        return Err(Failure::usage("--push and --build send images, and the command names none")
+        return Err(Failure::usage("--push and --build require an image or a Compose project")
             .hint("Add --compose with the project's file, or --image"));
     }
     local::require_engine()
@@ -74,9 +74,10 @@ pub(super) fn advise(failure: Failure, flags: &Flags, built: &BTreeSet<String>) 
         return failure;
     }
     let hint = if built.is_empty() {
-        "Check the image's name. If it is on this machine, add --push; or build or pull it on a host".to_owned()
+        "Check the image name. If the image is on this machine, add --push. Otherwise, build or pull it on a host"
+            .to_owned()
     } else {
-        format!("The project builds {}. To build on this machine and send the images, add --build", some(built))
+        format!("The project builds {}. To build the images on this machine and upload them, add --build", some(built))
     };
     failure.hint(printable(&hint))
 }
@@ -125,16 +126,21 @@ impl<'a> Push<'a> {
                 }
                 None if own.contains(reference) => return Err(missing(reference)),
                 _ => {
-                    push.say(&format!("{reference} is not on this machine for the hosts' platform, so a host pins it"));
+                    push.say(&format!(
+                        "a host will pin {reference}, because this machine does not have it for the hosts' platform"
+                    ));
                 }
             }
         }
         if push.exported.is_empty() && flags.has("push") {
             return Err(Failure::failed(
                 "PUSH_FAILED",
-                "this machine has none of the images in a form that can be sent",
+                "none of the images are available on this machine in a form that can be pushed",
             )
-            .hint("Build or load them here, and name them by a tag; or leave --push out, so that a host pulls them"));
+            .hint(
+                "Build or load them on this machine and refer to them by tag, or remove --push so that a host pulls \
+                 them",
+            ));
         }
         Ok(push)
     }
@@ -166,11 +172,11 @@ impl<'a> Push<'a> {
         });
         progress.end_progress();
         let is_whole = ended.map_err(|failure| Failure {
-            message: printable(&format!("{reference} did not reach {node}: {}", failure.message)).into_owned(),
+            message: printable(&format!("could not push {reference} to {node}: {}", failure.message)).into_owned(),
             hint: failure.hint.as_deref().map(|hint| printable(hint).into_owned()),
             ..failure
         })?;
-        self.say(&format!("  sent {} for an image of {}", bytes(sent), bytes(image.size)));
+        self.say(&format!("  sent {} (image size: {})", bytes(sent), bytes(image.size)));
         self.sent.push(json!({ "reference": reference, "node": node, "bytes": sent }));
         Ok(is_whole)
     }
@@ -191,8 +197,8 @@ impl<'a> Push<'a> {
 }
 
 fn missing(reference: &str) -> Failure {
-    Failure::failed("PUSH_FAILED", printable(&format!("this machine has no image {reference}")))
-        .hint("Check its name with docker images; or have it built first, with --build")
+    Failure::failed("PUSH_FAILED", printable(&format!("image {reference} was not found on this machine")))
+        .hint("Check the name with docker images, or add --build to build it")
 }
 
 #[cfg(test)]

@@ -147,9 +147,10 @@ impl Restore {
             let mut lines = describe_revision(points, point, host);
             if standby.is_some() {
                 lines.push(format!(
-                    "The owner {owner} is unreachable. If it returns first, {name} starts there and nothing is restored"
+                    "The owner {owner} is unreachable. If it comes back before the restore, {name} starts there and \
+                     nothing is restored"
                 ));
-                lines.push(format!("{owner} keeps its files, but does not start {name} again. Nothing is merged"));
+                lines.push(format!("{owner} keeps its files, but will not start {name} again. Nothing is merged"));
                 loss = format!("{host} becomes the owner, {loss}");
             }
             for line in lines.into_iter().chain(consequences(status, host)) {
@@ -187,8 +188,10 @@ fn describe_revision(points: &RestorePoints<'_>, point: &Moment, host: &str) -> 
         format!("stays on revision {current}")
     };
     vec![
-        format!("This data belongs to revision {target}. {name} {effect}"),
-        format!("To return to that revision, run after the restore: postroad workload rollback {name} {target}"),
+        format!("This data was written by revision {target}. {name} {effect}"),
+        format!(
+            "To roll back to that revision, run this after the restore: postroad workload rollback {name} {target}"
+        ),
     ]
 }
 
@@ -204,9 +207,9 @@ fn host_of_restore(workload: &Workload) -> Result<(&WorkloadStatus, &str), Failu
     {
         let name = &status.name;
         let Some(host) = &backup.host else {
-            let message = format!("no node that may run {name} has been chosen to load its images yet");
+            let message = format!("the cluster has not yet chosen a node to load the images of {name}");
             let hint =
-                format!("Try again in a few seconds; or see which nodes could: postroad workload explain {name}");
+                format!("Try again in a few seconds. To see which nodes can run it: postroad workload explain {name}");
             return Err(Refusal::new(code::DATA_OWNER_UNCERTAIN, message, hint).into());
         };
         return Ok((status, host));
@@ -218,11 +221,11 @@ fn host_of_restore(workload: &Workload) -> Result<(&WorkloadStatus, &str), Failu
 fn in_progress(name: &Name, restore: &RestoreStatus) -> Failure {
     let to = restore.directory.as_ref().map(|directory| format!(" --to {}", quoted(directory))).unwrap_or_default();
     let hint = format!(
-        "Follow it: postroad workload restore {name} --at {}{to}; or give it up: postroad workload restore {name} \
+        "To follow it: postroad workload restore {name} --at {}{to}. To cancel it: postroad workload restore {name} \
          --cancel",
         restore.moment
     );
-    let message = format!("another restore of {name} is under way; {}", restore.summary());
+    let message = format!("another restore of {name} is in progress: {}", restore.summary());
     Refusal::new(code::DATA_CHANGE_IN_PROGRESS, message, hint).into()
 }
 
@@ -230,18 +233,18 @@ fn in_progress(name: &Name, restore: &RestoreStatus) -> Failure {
 fn describe(status: &WorkloadStatus, moment: &Moment) -> Vec<String> {
     let taken = date(moment.taken);
     let mut line =
-        format!("The moment {} is the {}, taken at {taken}, {} ago", moment.id, moment.summary(), moment.age());
+        format!("Restore point {} is the {}, taken at {taken}, {} ago", moment.id, moment.summary(), moment.age());
     if moment.bytes.is_some() {
         line = format!("{line}: {}", size(moment));
     }
     let mut lines = vec![line];
     if moment.kind == MomentKind::NewestCopy {
-        lines.push("It lasts only until the next copy replaces it".to_owned());
+        lines.push("It is only available until the next copy replaces it".to_owned());
     }
     let is_before_deletion = |copy: &&Moment| copy.kind == MomentKind::BeforeDeletion && copy.taken < moment.taken;
     if let Some(held) = status.kept_copies.iter().find(is_before_deletion) {
         lines.push(format!(
-            "Most of the data was deleted before that moment. The copy from before the deletion is {}: {}",
+            "Most of the data was deleted before this restore point. The copy from before the deletion is {}: {}",
             held.id,
             size(held)
         ));
@@ -257,14 +260,18 @@ fn describe(status: &WorkloadStatus, moment: &Moment) -> Vec<String> {
 fn consequences(status: &WorkloadStatus, host: &str) -> [String; 2] {
     let name = &status.name;
     let stop = if status.state == WorkloadState::Down {
-        format!("{host} first gets and verifies the files, and then writes them")
+        format!("{host} will fetch and verify the files before it writes them")
     } else if status.is_wanted() {
-        format!("{host} first gets and verifies the files. {name} then stops briefly, and starts on them")
+        format!(
+            "{host} will fetch and verify the files first. {name} then stops briefly, and restarts with the restored \
+             files"
+        )
     } else {
-        format!("{host} first gets and verifies the files. {name} is stopped, and stays so")
+        format!("{host} will fetch and verify the files first. {name} is stopped, and will remain stopped")
     };
     let undo = format!(
-        "Any present files stay on {host} as a held copy. To return to them: postroad workload restore {name} --undo"
+        "Any current files are kept on {host} as a held copy. To return to them: postroad workload restore {name} \
+         --undo"
     );
     [stop, undo]
 }
@@ -272,7 +279,7 @@ fn consequences(status: &WorkloadStatus, host: &str) -> [String; 2] {
 /// Returns the loss that the operator is asked to confirm.
 fn loss(name: &Name, moment: &Moment) -> String {
     format!(
-        "{name} returns to its data of {}, and all that was written in the {} since is set aside",
+        "{name} reverts to its data from {}, and everything written in the {} since then is set aside",
         date(moment.taken),
         moment.age()
     )
@@ -299,11 +306,11 @@ mod tests {
     fn the_question_says_which_moment_it_is_and_what_is_set_aside() {
         let status = status("running");
         let held = &status.kept_copies[1];
-        let expected = "The moment c2-a is the copy from before a deletion on b, taken at 1970-01-01 00:01:00 UTC, \
+        let expected = "Restore point c2-a is the copy from before a deletion on b, taken at 1970-01-01 00:01:00 UTC, \
                         1 h ago: 9 B in 2 files";
         assert_eq!(describe(&status, held), [expected]);
         let question = loss(&status.name, held);
-        assert!(question.ends_with("00:01:00 UTC, and all that was written in the 1 h since is set aside"));
+        assert!(question.ends_with("00:01:00 UTC, and everything written in the 1 h since then is set aside"));
         let [stop, undo] = consequences(&status, "a");
         assert!(stop.contains("stops briefly") && undo.ends_with("postroad workload restore shop --undo"));
     }
@@ -314,6 +321,6 @@ mod tests {
         let lines = describe(&status, &status.kept_copies[0]);
         assert!(lines[1].contains("until the next copy"), "{lines:?}");
         assert!(lines[2].ends_with("before the deletion is c2-a: 9 B in 2 files"), "{lines:?}");
-        assert!(consequences(&status, "a")[0].ends_with("is stopped, and stays so"));
+        assert!(consequences(&status, "a")[0].ends_with("is stopped, and will remain stopped"));
     }
 }

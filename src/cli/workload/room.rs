@@ -21,7 +21,7 @@ pub(super) fn capacity(status: &WorkloadStatus, node: &str) -> Option<Capacity> 
 pub(super) fn free(host: Capacity) -> String {
     let [(memory, cpu), (all_memory, all_cpu)] =
         [host.free(), host.total].map(|resources| (bytes(resources.memory_bytes), cores(resources)));
-    format!("{memory} of {all_memory} and {cpu} of {all_cpu} cores are free for it")
+    format!("{memory} of {all_memory} and {cpu} of {all_cpu} cores are available")
 }
 
 /// Describes a replica's resource needs, if it has a limit or has been measured.
@@ -34,8 +34,10 @@ pub(super) fn need(status: &WorkloadStatus) -> Option<String> {
 }
 
 fn note(status: &WorkloadStatus, code: &str, message: String) -> Obstacle {
-    let hint =
-        format!("Lower --memory or --cpu, or give it a host with more room: postroad workload explain {}", status.name);
+    let hint = format!(
+        "Lower --memory or --cpu, or use a host with more capacity. To compare the hosts: postroad workload explain {}",
+        status.name
+    );
     Obstacle { code: code.to_owned(), message, hint }
 }
 
@@ -64,19 +66,22 @@ pub(super) fn for_failover(status: &WorkloadStatus) -> Option<Result<String, Obs
     }
     let next = status.next.as_ref()?;
     let Some(host) = capacity(status, next) else {
-        return Some(Ok(format!("the room for a failover is unknown, since {next} reports no figures")));
+        return Some(Ok(format!("failover capacity is unknown, because {next} does not report its resources")));
     };
     let Some(need) = need(status) else {
-        return Some(Ok("the room for a failover is unknown, since it has no --memory and is not measured".to_owned()));
+        return Some(Ok(
+            "failover capacity is unknown, because the workload has no --memory and its usage has not been measured"
+                .to_owned(),
+        ));
     };
     let figures = format!("{need}, and on {next} {}", free(host));
     if status.no_room_without.is_empty() {
         let is_busy = host.free().cpu_percent < status.need.cpu_percent;
-        let remark = if is_busy { "; a busy CPU only slows it down" } else { "" };
-        return Some(Ok(format!("there is room for a failover: {figures}{remark}")));
+        let remark = if is_busy { "; a busy CPU would only slow it down" } else { "" };
+        return Some(Ok(format!("there is enough capacity for a failover: {figures}{remark}")));
     }
     let lost = some(&status.no_room_without);
     let rivals = if host.holds(status.need) { ", but other replicas would move there too" } else { "" };
-    let message = format!("a failover from {lost} would lack room: {figures}{rivals}");
+    let message = format!("there is not enough capacity for a failover from {lost}: {figures}{rivals}");
     Some(Err(note(status, "AVAILABILITY_NO_SPARE_ROOM", message)))
 }

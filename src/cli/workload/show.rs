@@ -69,7 +69,7 @@ fn describe_addresses(workload: &Workload, style: Style, line: &mut impl FnMut(&
     for (node, (label, text)) in workload.spec.from.keys().zip(addresses) {
         let closed = workload.status.iter().flat_map(|status| &status.closed).find(|(closed, _)| closed == node);
         match closed {
-            Some((_, reason)) => line(label, format!("{text}; {} {reason}", style.bad("not now:"))),
+            Some((_, reason)) => line(label, format!("{text}; {} {reason}", style.bad("currently unavailable:"))),
             None => line(label, text),
         }
     }
@@ -102,14 +102,14 @@ fn describe_operation(spec: &WorkloadSpec, status: &WorkloadStatus, style: Style
 fn describe_original(status: &WorkloadStatus, style: Style, line: &mut impl FnMut(&str, String)) {
     let Some(original) = &status.original else { return };
     let state = match original.state {
-        AdoptionState::Adopting => "is being taken over",
+        AdoptionState::Adopting => "is being adopted",
         AdoptionState::Adopted => "was adopted",
         AdoptionState::Closing | AdoptionState::GivingBack => "is being given back",
     };
     let problem = original.problem.as_ref().map(|problem| format!("; {}", style.warning(problem)));
     line("original", format!("{} on {} {state}{}", original.name, original.node, problem.unwrap_or_default()));
     if original.is_lost() {
-        line("note", "its engine no longer has the original, so nothing can be given back".to_owned());
+        line("note", "the original cannot be given back, because it no longer exists in the engine".to_owned());
     }
     if let Some(ways) = ways_out(status) {
         line("next", ways);
@@ -189,7 +189,7 @@ mod tests {
         let workload = strict_workload(&json!({}));
         let brief = show(&workload, false, Style::default());
         let verbose = show(&workload, true, Style::default());
-        for detail in [", epoch 7", "ams: supports fra for 5 s more", "for the lease of a lost node to end"] {
+        for detail in [", epoch 7", "ams: supports fra for 5 s more", "for the failed node's lease to expire"] {
             assert!(!brief.contains(detail), "{brief}");
             assert!(verbose.contains(detail), "{verbose}");
         }
@@ -200,11 +200,14 @@ mod tests {
         let stop = json!({ "name": "fra", "outcome": "stops", "reasons": [{ "kind": "no-other-node" }] });
         for (more, expected) in [
             (json!({}), "failover  without fra it moves to par after about 9 s"),
-            (json!({ "verdict": null }), "failover  par takes over about 8 s after its node dies"),
+            (json!({ "verdict": null }), "failover  par takes over about 8 s after its node fails"),
             (json!({ "verdict": { "hosts": [stop] } }), "weakness  no other node can take over"),
             (json!({ "voters": [{ "relay": "ams", "obstacle": "it is unreachable" }] }), "ams: it is unreachable"),
             (json!({ "voters": [{ "relay": "ams" }] }), "relay     ams: supports nobody"),
-            (json!({ "closed": [["ams", "its port is busy"]] }), "127.0.0.1:9000; not now: its port is busy"),
+            (
+                json!({ "closed": [["ams", "its port is busy"]] }),
+                "127.0.0.1:9000; currently unavailable: its port is busy",
+            ),
         ] {
             let text = show(&strict_workload(&more), false, Style::default());
             assert!(text.contains(expected), "{expected} is not in {text}");

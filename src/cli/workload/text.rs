@@ -11,14 +11,14 @@ use super::other_data::DataChange;
 /// Describes the state and its reason in one sentence.
 pub(super) fn state(workload: &Workload) -> String {
     let name = &workload.name;
-    let Some(status) = &workload.status else { return format!("workload {name} is not known yet") };
+    let Some(status) = &workload.status else { return format!("workload {name} has no status yet") };
     let because = status.reason.as_ref().map_or_else(String::new, |reason| format!(": {reason}"));
     match status.state {
-        WorkloadState::Running => format!("workload {name} runs on {}{because}", nodes(status)),
-        WorkloadState::Degraded => format!("workload {name} runs on {} only{because}", nodes(status)),
-        WorkloadState::Down => format!("workload {name} does not run yet{because}"),
-        WorkloadState::Stopping => format!("workload {name} is being stopped{because}"),
-        WorkloadState::Stopped => format!("workload {name} has stopped; to start it: postroad workload start {name}"),
+        WorkloadState::Running => format!("workload {name} is running on {}{because}", nodes(status)),
+        WorkloadState::Degraded => format!("workload {name} is running only on {}{because}", nodes(status)),
+        WorkloadState::Down => format!("workload {name} is not running yet{because}"),
+        WorkloadState::Stopping => format!("workload {name} is stopping{because}"),
+        WorkloadState::Stopped => format!("workload {name} is stopped. To start it: postroad workload start {name}"),
         WorkloadState::Unknown => format!("the state of workload {name} is unknown{because}"),
     }
 }
@@ -27,16 +27,17 @@ pub(super) fn state(workload: &Workload) -> String {
 pub(super) fn next_step(name: &Name, status: &WorkloadStatus) -> Option<String> {
     match status.state {
         _ if status.restart_error.is_some() => Some(format!(
-            "The replicas that were not restarted keep running. See the program's output: postroad workload logs {name}"
+            "The replicas that were not restarted keep running. Check the logs: postroad workload logs {name}"
         )),
         _ if status.has_no_node_left() => {
             let count = status.replicas.len();
             Some(format!(
-                "Let more nodes run it, or ask for fewer replicas: postroad workload set {name} --replicas {count}"
+                "Allow more nodes to run it, or reduce the number of replicas: postroad workload set {name} --replicas \
+                 {count}"
             ))
         }
         WorkloadState::Degraded | WorkloadState::Down => {
-            Some(format!("The cluster keeps trying; see the program's output: postroad workload logs {name}"))
+            Some(format!("The cluster keeps trying. Check the logs: postroad workload logs {name}"))
         }
         _ => None,
     }
@@ -48,8 +49,8 @@ pub(super) fn redirected_check(workload: &Workload) -> Option<(String, String)> 
     let name = &workload.name;
     let node = &replicas.find(|replica| replica.is_check_redirected)?.node;
     Some((
-        format!("on {node} the health check passes only by a redirect, so a broken version may pass it too"),
-        format!("Name the URL that answers itself: postroad workload set {name} --health https://HOST/PATH"),
+        format!("a broken version may pass the health check: on {node}, the check only passes because of a redirect"),
+        format!("Use a URL that does not redirect: postroad workload set {name} --health https://HOST/PATH"),
     ))
 }
 
@@ -61,9 +62,10 @@ pub(super) fn loopback_warning(workload: &Workload) -> Option<(String, String)> 
     }
     let name = &workload.name;
     Some((
-        "visitors reach its containers from 127.0.0.1, so they get whatever a program allows that address".to_owned(),
+        "clients appear to its containers as 127.0.0.1, so they get any access that a program grants to that address"
+            .to_owned(),
         format!(
-            "Let its server trust X-Forwarded-Proto from any address, and then run: postroad workload set {name} \
+            "Configure its server to trust X-Forwarded-Proto from any address, then run: postroad workload set {name} \
              --loopback off"
         ),
     ))
@@ -77,8 +79,9 @@ pub(super) fn ways_out(status: &WorkloadStatus) -> Option<String> {
         .as_ref()
         .filter(|original| original.state != AdoptionState::Adopted && original.obstacle.is_some())?;
     Some(format!(
-        "Bring {} and its engine back, and the rest follows by itself; or, if that host is gone for good, remove the \
-         workload and add it anew with --image or --compose: postroad workload remove {} --force",
+        "Bring back {} and its engine, and the operation resumes automatically. If that host is permanently lost, \
+         remove the workload, then add it again with --image or --compose. To remove it: postroad workload remove {} \
+         --force",
         original.node, status.name
     ))
 }
@@ -100,24 +103,23 @@ pub(super) fn data_after_rollback(
     }
     let failed = rollout.revision;
     let target = rollout.target();
-    let kept =
-        format!("data is not rolled back: revision {target} finds whatever revision {failed} has written or migrated");
+    let kept = format!("data is not rolled back: revision {target} sees whatever revision {failed} wrote or migrated");
     if spec.containers.is_none() {
         return Some(kept);
     }
     match history.and_then(|history| DataChange::between(history, failed, target)) {
         Some(change) => Some(change.sentence().unwrap_or(kept)),
-        None => Some(format!("{kept}, but only in the volumes and directories that both mount")),
+        None => Some(format!("{kept}, but only in the volumes and directories that both revisions mount")),
     }
 }
 
 /// Formats a failed replica's last output, prefixed so that it cannot be mistaken for the command's own output.
 pub(super) fn failed_output(output: &str) -> Vec<String> {
     if output.is_empty() {
-        return vec!["No output was kept with the failure".to_owned()];
+        return vec!["No output was recorded for the failure".to_owned()];
     }
     let lines = output.lines().map(|line| format!("  | {}", plain_line(line)));
-    ["The last output before the failure:".to_owned()].into_iter().chain(lines).collect()
+    ["Last output before the failure:".to_owned()].into_iter().chain(lines).collect()
 }
 
 /// Lists the nodes whose replicas are serving.
@@ -132,6 +134,6 @@ pub(super) fn why_not(workload: &Workload, to: &str) -> String {
     let reason = known.and_then(|known| known.obstacle.clone().or_else(|| Some(known.failure.as_ref()?.1.clone())));
     match reason {
         Some(reason) => format!("It did not move to {to}: {reason}"),
-        None => format!("It did not start on {to} in time"),
+        None => format!("Timed out waiting for it to start on {to}"),
     }
 }

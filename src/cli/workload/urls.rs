@@ -35,8 +35,8 @@ pub(super) fn spread(
     }
     let urls: Vec<&str> = flags.values("url").into_iter().flat_map(str::split_whitespace).collect();
     if !urls.is_empty() && draft.spec.port.is_none() {
-        return Err(Failure::usage(format!("{} has a URL, and no port for its requests", draft.name))
-            .hint("Name the port on which the program listens: --port 80"));
+        return Err(Failure::usage(format!("{} has a URL, but no port to forward requests to", draft.name))
+            .hint("Specify the port that the program listens on, such as --port 80"));
     }
     let named: Vec<&str> = flags.values("from").into_iter().filter_map(|from| from.split('=').next()).collect();
     let page = hosts::with_ingresses(&context.client()?)?;
@@ -47,7 +47,7 @@ pub(super) fn spread(
     let new = urls_of(&draft.spec);
     if !urls.is_empty() && !draft.is_declared && !old.is_subset(&new) {
         let lost = some(old.difference(&new));
-        draft.warnings.push(format!("{lost} is no longer served: repeat --url for each address that is to stay"));
+        draft.warnings.push(format!("{lost} is no longer served. To keep an address, repeat --url for it"));
     }
     Ok(())
 }
@@ -84,14 +84,15 @@ pub(in crate::cli) fn publish(
             new.iter().filter(|(_, address)| address.is_secure).find_map(|(_, address)| address.host.as_deref())
         {
             // Failed orders are retried with increasing backoff.
-            let hint =
-                format!("If they are new, order the certificate once they work: postroad certificate renew {name}");
+            let hint = format!(
+                "If the records are new, order the certificate once they resolve: postroad certificate renew {name}"
+            );
             draft.done.lines.push(printable(&hint).into_owned());
         }
         draft.done.fields.insert("dns_records".to_owned(), records.iter().map(DnsRecord::to_json).collect());
     }
     let question = format!(
-        "{uncertified} needs a certificate. The cluster can order it from Let's Encrypt, if you agree to the terms at \
+        "{uncertified} needs a certificate. The cluster can order one from Let's Encrypt if you agree to the terms at \
          https://letsencrypt.org/repository/"
     );
     // If the user declines, the workload still runs, and its warnings explain how to get a certificate.

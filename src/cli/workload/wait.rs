@@ -108,8 +108,8 @@ pub(super) fn kills(workload: &Workload, before: Option<&WorkloadStatus>, status
     let longer = (2 * workload.spec.stop_timeout().as_secs()).min(STOP_TIMEOUT_SECONDS_MAX.into());
     let warnings = new.map(|kill| {
         format!(
-            "the replica on {} did not stop in time, so its unsaved data is lost: {}. If it needs more time: \
-             postroad workload set {} --stop-timeout {longer}",
+            "the replica on {} did not stop in time, so any unsaved data was lost: {}. To give it more time: postroad \
+             workload set {} --stop-timeout {longer}",
             kill.node, kill.reason, workload.name
         )
     });
@@ -117,5 +117,5 @@ pub(super) fn kills(workload: &Workload, before: Option<&WorkloadStatus>, status
 }
 
 pub(super) fn unreached(status: &WorkloadStatus) -> impl Iterator<Item = String> {
-    status.unreached.iter().take(NAMED_MAX).map(|(node, why)| format!("{node} does not get this change: {why}"))
+    status.unreached.iter().take(NAMED_MAX).map(|(node, why)| format!("this change has not reached {node}: {why}"))
 }

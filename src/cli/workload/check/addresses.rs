@@ -28,8 +28,8 @@ pub(in crate::cli::workload) fn find_taken(client: &Client, spec: &WorkloadSpec)
         let page: Addresses = read(&client.send(request)?)?;
         let is_rival = |known: &&Address| spec.from.contains_key(&known.node) && conflicts(known, &url);
         if let Some(known) = page.addresses.iter().find(is_rival) {
-            let message = format!("{} sends requests to {url} to the workload {} already", known.node, known.name);
-            found.push(finding(code::LISTEN_TAKEN.as_str(), message, "Choose another name or path"));
+            let message = format!("{} already routes {url} to workload {}", known.node, known.name);
+            found.push(finding(code::LISTEN_TAKEN.as_str(), message, "Use a different host name or path"));
         }
     }
     Ok(found)

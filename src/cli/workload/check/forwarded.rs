@@ -13,7 +13,8 @@ use serde_json::Value;
 
 const VARIABLE: &str = "FORWARDED_ALLOW_IPS";
 
-pub(in crate::cli::workload) const EFFECT: &str = "requests do not come from 127.0.0.1, so a server such as gunicorn or uvicorn ignores X-Forwarded-Proto and sees http";
+pub(in crate::cli::workload) const EFFECT: &str = "servers such as gunicorn and uvicorn ignore X-Forwarded-Proto and \
+    see http, because requests do not come from 127.0.0.1";
 
 /// The server has to trust any address, because container IPs change.
 pub(in crate::cli::workload) const REMEDY: &str = "Set FORWARDED_ALLOW_IPS=* in its environment, or use --loopback on";

@@ -24,7 +24,7 @@ pub(in crate::cli::workload) fn warn(client: &Client, data: &Subject<'_>, draft:
     }
     let mut sentences = vec![format!("{} cannot rely on a standby if {} is lost", data.name, data.owner)];
     for obstacle in &report.found {
-        sentences.push(format!("Found: {} ({}). {}", obstacle.message, obstacle.code, obstacle.hint));
+        sentences.push(format!("Cause: {} ({}). {}", obstacle.message, obstacle.code, obstacle.hint));
     }
     sentences.push(describe_price(data.name.as_str(), &[]));
     let warning = printable(&sentences.join(". ")).into_owned();

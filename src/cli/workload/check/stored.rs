@@ -27,9 +27,9 @@ pub(in crate::cli::workload) fn why_renewed(
     has_lease: bool,
 ) -> Option<(&'static str, &'static str)> {
     if has_lease {
-        Some(("it has a lease", "Keep them in a volume, or do without failover: one --on NODE"))
+        Some(("it has a lease", "Store them in a volume, or disable failover with a single --on NODE"))
     } else if has_mount(spec, MountKind::Scratch) {
-        Some(("it has a scratch mount", "Keep them in a volume, or declare no mount scratch"))
+        Some(("it has a scratch mount", "Store them in a volume, or do not use scratch mounts"))
     } else {
         None
     }
@@ -66,10 +66,10 @@ fn cost_of_renewal(workload: &Workload) -> Option<String> {
     let has_lease = workload.spec.policy.mode().needs_lease() && !has_no_failover(workload);
     let (why, _) = why_renewed(&workload.spec, has_lease)?;
     let has_data = has_mount(&workload.spec, MountKind::Data);
-    let finished = if has_data { "" } else { ", finished services run again," };
+    let finished = if has_data { "" } else { ", completed services run again," };
     Some(format!(
-        "since {why}, a reboot, a restart of the engine or a stop gives it new containers: files outside volumes are \
-         lost{finished} and a docker stop ends"
+        "a reboot, an engine restart or a stop recreates its containers, because {why}: files outside volumes are \
+         lost{finished} and services stopped with docker stop start again"
     ))
 }
 
@@ -91,11 +91,11 @@ fn name_gaps(workload: &Workload, services: &BTreeMap<String, ServiceTraits>, re
     }
     report.notes.retain(|note| note.code != UPDATE_GAP);
     if !overlapping.is_empty() {
-        report.promises.push(format!("an update of {} has no gap", some(overlapping)));
+        report.promises.push(format!("{} can be updated without downtime", some(overlapping)));
     }
     if !reasons.is_empty() {
-        let message = format!("an update has a short gap for {}", reasons.join("; for "));
-        let hint = "If a service may run twice, give it deploy.update_config.order: start-first";
+        let message = format!("an update causes brief downtime for {}", reasons.join("; for "));
+        let hint = "If a service can safely run twice, set deploy.update_config.order: start-first for it";
         report.notes.push(finding(UPDATE_GAP, message, hint));
     }
 }
@@ -121,12 +121,16 @@ mod tests {
     fn a_lease_and_a_scratch_mount_cost_a_project_its_containers() {
         for (only_node, mounts, cause, runs_again) in [
             (Some("a"), json!([]), None, false),
-            (None, json!([]), Some("since it has a lease"), true),
-            (None, json!([{ "kind": "data" }]), Some("since it has a lease"), false),
-            (Some("a"), json!([{ "kind": "scratch" }]), Some("since it has a scratch mount"), true),
+            (None, json!([]), Some("because it has a lease"), true),
+            (None, json!([{ "kind": "data" }]), Some("because it has a lease"), false),
+            (Some("a"), json!([{ "kind": "scratch" }]), Some("because it has a scratch mount"), true),
         ] {
             let cost = cost_of_renewal(&project(only_node, &mounts));
-            assert_eq!(cost.as_deref().and_then(|cost| cost.split(',').next()), cause, "{mounts}");
+            assert_eq!(
+                cost.as_deref().and_then(|cost| cost.split([',', ':']).nth(2)).map(str::trim),
+                cause,
+                "{mounts}"
+            );
             assert_eq!(cost.is_some_and(|cost| cost.contains("run again")), runs_again, "{mounts}");
         }
     }
@@ -138,7 +142,7 @@ mod tests {
             let workload = project(Some("a"), &json!([]));
             let mut report = super::super::report(&workload);
             name_gaps(&workload, &read_traits(&services), &mut report);
-            assert_eq!(report.promises.last().unwrap(), "an update of web has no gap");
+            assert_eq!(report.promises.last().unwrap(), "web can be updated without downtime");
             report.notes.retain(|note| note.code == UPDATE_GAP);
             assert_eq!(report.notes.len(), expected, "{:?}", report.notes);
             assert!(report.notes.iter().all(|note| note.message.contains("for db,") && !note.message.contains("web")));

@@ -12,8 +12,8 @@ pub(in crate::cli::workload) fn describe_price(workload: &str, voters: &[&str]) 
         format!("{needed} of the relays {}. If {too_many} of them are down", voters.join(", "))
     };
     format!(
-        "So that two owners never write at once, {workload} runs only while its owner reaches {condition}, it stops \
-         even on a healthy owner, where it would run on without a standby"
+        "To prevent two owners from writing at the same time, {workload} runs only while its owner can reach \
+         {condition}, it stops even if the owner is healthy. Without a standby, it would keep running"
     )
 }
 
@@ -25,10 +25,10 @@ mod tests {
     fn the_price_names_the_relays_and_how_many_of_them_stop_the_workload() {
         let relays = ["a", "b", "c", "d", "e"];
         for (count, expected) in [
-            (0, "reaches a majority of the relays that vote on its lease. Without that majority, it stops"),
-            (3, "reaches 2 of the relays a, b, c. If 2 of them are down, it stops"),
-            (4, "reaches 3 of the relays a, b, c, d. If 2 of them are down, it stops"),
-            (5, "reaches 3 of the relays a, b, c, d, e. If 3 of them are down, it stops"),
+            (0, "can reach a majority of the relays that vote on its lease. Without that majority, it stops"),
+            (3, "can reach 2 of the relays a, b, c. If 2 of them are down, it stops"),
+            (4, "can reach 3 of the relays a, b, c, d. If 2 of them are down, it stops"),
+            (5, "can reach 3 of the relays a, b, c, d, e. If 3 of them are down, it stops"),
         ] {
             let price = describe_price("shop", &relays[..count]);
             assert!(price.contains(expected), "{price}");

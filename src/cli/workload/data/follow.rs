@@ -58,10 +58,10 @@ pub(in crate::cli::workload) fn cancel(context: &Context, name: &Name) -> Result
     let (after, answer) = context.call(endpoint::WORKLOAD_DATA_ORDER.with(name, &WorkloadDataOrder::Cancel))?;
     let data = super::required(&after)?;
     let said = match data::status(&before).and_then(|data| data.change.as_ref()) {
-        Some(change) => format!("the {} to {} is given up", change.cause.as_str(), change.to),
-        None => "no move or promotion is under way".to_owned(),
+        Some(change) => format!("the {} to {} was cancelled", change.cause.as_str(), change.to),
+        None => "no move or promotion is in progress".to_owned(),
     };
-    let mut output = Output { human: format!("{said}, and {} owns the data", data.owner), ..answer };
+    let mut output = Output { human: format!("{said}. {} owns the data", data.owner), ..answer };
     if after.status.as_ref().is_some_and(WorkloadStatus::is_wanted) && !data.is_unreachable(&data.owner) {
         let waited = wait(context, name, None, Goal::On(&data.owner), None)?;
         output = Output { human: format!("{}\n{}", output.human, waited.human), ..waited };
@@ -71,7 +71,8 @@ pub(in crate::cli::workload) fn cancel(context: &Context, name: &Name) -> Result
 
 pub(super) fn continues(name: &Name, what: &str) -> String {
     format!(
-        "{what}. See how far it is: postroad workload data {name}\nTo give it up: postroad workload move {name} --cancel"
+        "{what}. Check its progress: postroad workload data {name}\nTo cancel it: postroad workload move {name} \
+         --cancel"
     )
 }
 
@@ -91,9 +92,9 @@ pub(in crate::cli::workload) fn follow(
             let human = match data::status(&view.workload).and_then(|data| data.change.as_ref()) {
                 Some(change) => continues(
                     name,
-                    &format!("The command was interrupted, and the {} continues", change.cause.as_str()),
+                    &format!("The command was interrupted, but the {} continues", change.cause.as_str()),
                 ),
-                None => format!("The command was interrupted. See what happens: postroad workload data {name}"),
+                None => format!("The command was interrupted. Check the current state: postroad workload data {name}"),
             };
             interrupt.prepare(Outcome::Interrupted.mark(Output { human: format!("\n{human}"), ..view.answer.clone() }));
             printer.print(&view.workload, aim);
@@ -112,11 +113,11 @@ fn conclude(context: &Context, followed: Followed, before: Option<&WorkloadStatu
     let data = data::status(&view.workload);
     let (Some(data), Outcome::Done | Outcome::Failed) = (data, outcome) else {
         let why = match outcome {
-            Outcome::Superseded => "Another command has changed the owner since",
-            Outcome::Unknown => "The node no longer answers, so the result is unknown",
-            _ => "The command has stopped waiting, and the owner has not changed yet",
+            Outcome::Superseded => "Another command changed the owner in the meantime",
+            Outcome::Unknown => "The result is unknown, because the node stopped responding",
+            _ => "The command timed out, and the owner has not changed yet",
         };
-        let human = format!("{why}. See what happens: postroad workload data {name}");
+        let human = format!("{why}. Check the current state: postroad workload data {name}");
         return Ok(outcome.mark(Output { human, ..view.answer }));
     };
     let can_run = view.workload.status.as_ref().is_some_and(WorkloadStatus::is_wanted)
@@ -129,11 +130,13 @@ fn conclude(context: &Context, followed: Followed, before: Option<&WorkloadStatu
         Output { human: super::super::text::state(&view.workload), ..view.answer.clone() }
     };
     lines.push(output.human.clone());
-    lines.extend(gap.map(|gap| format!("It was down for at most {:.1} s", gap.as_secs_f64())));
+    lines.extend(gap.map(|gap| format!("Downtime was at most {:.1} s", gap.as_secs_f64())));
     lines.push(match (&data.standby, outcome) {
-        (_, Outcome::Failed) => format!("{} still owns the data. See more: postroad workload data {name}", data.owner),
-        (Some(standby), _) => format!("{} owns the data, and {standby} stands by", data.owner),
-        (None, _) => format!("{} owns the data, and no node stands by", data.owner),
+        (_, Outcome::Failed) => {
+            format!("{} still owns the data. For details: postroad workload data {name}", data.owner)
+        }
+        (Some(standby), _) => format!("{} owns the data, and {standby} is the standby", data.owner),
+        (None, _) => format!("{} owns the data. There is no standby", data.owner),
     });
     output.human = lines.join("\n");
     output.data["down_ms"] = json!(gap.map(|gap| gap.as_millis() as u64));
@@ -158,8 +161,8 @@ impl Printer {
                 (DataCause::Move | DataCause::Drain, DataStep::Copying) => {
                     format!("copying the data of {name} from {owner} to {}", change.to)
                 }
-                (_, DataStep::Stopping) => format!("stopping {name} on {owner}, and sending the rest"),
-                (_, DataStep::Closing) => format!("waiting until {name} cannot run on {owner} any more"),
+                (_, DataStep::Stopping) => format!("stopping {name} on {owner} and copying the remaining changes"),
+                (_, DataStep::Closing) => format!("waiting until {name} can no longer run on {owner}"),
                 (_, DataStep::Fencing) => format!("making {} the owner", change.to),
                 _ => change.summary(),
             },

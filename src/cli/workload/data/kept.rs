@@ -31,7 +31,7 @@ pub(super) fn with_fields(mut data: Value, status: &Value) -> Value {
 }
 
 fn describe_held(copy: &Moment) -> String {
-    format!("the {}, {} old, of {}", copy.summary(), copy.age(), bytes(copy.bytes.unwrap_or_default()))
+    format!("the {}, {} old, {}", copy.summary(), copy.age(), bytes(copy.bytes.unwrap_or_default()))
 }
 
 /// Prints the lines that are shared with `workload show`.
@@ -44,15 +44,21 @@ pub(in crate::cli::workload) fn describe(status: &WorkloadStatus, style: Style, 
         line("held", format!("{}: {}", copy.id, describe_held(copy)));
     }
     if status.held_copies().next().is_some() {
-        line("next", format!("Once you need none of them, free their room: postroad workload data {name} --release"));
+        line(
+            "next",
+            format!(
+                "When you no longer need the held copies, free their disk space: postroad workload data {name} \
+                 --release"
+            ),
+        );
     }
     for cleanup in &status.cleanups {
         let node = &cleanup.node;
         if cleanup.is_half_restored {
-            line("trouble", style.warning(format!("{node} has yet to undo a restore that was interrupted")));
+            line("problem", style.warning(format!("{node} has not yet rolled back an interrupted restore")));
         }
         if let Some(failure) = &cleanup.failure {
-            line("trouble", style.warning(format!("{node}: {failure}")));
+            line("problem", style.warning(format!("{node}: {failure}")));
         }
     }
 }
@@ -60,14 +66,14 @@ pub(in crate::cli::workload) fn describe(status: &WorkloadStatus, style: Style, 
 fn describe_backup(name: &Name, backup: &BackupStatus, style: Style, line: &mut impl FnMut(&str, String)) {
     let last = match &backup.last {
         Some(last) if last.is_future_dated => style.bad("dated in the future"),
-        Some(last) if backup.is_stale => style.bad(format!("{} old and stale", last.age())),
+        Some(last) if backup.is_stale => style.bad(format!("{} old (stale)", last.age())),
         Some(last) => format!("{} old: {}, made on {}", last.age(), bytes(last.bytes), last.node),
         None => style.warning("none yet"),
     };
     let next = match (&backup.running, &backup.obstacle, backup.next) {
-        (Some(running), ..) => format!("; one is under way: {}", running.waits_for),
-        (None, Some(obstacle), _) => format!("; the next waits, since {obstacle}"),
-        (None, None, Some(next)) => format!("; the next is due {}", relative_time(next, now())),
+        (Some(running), ..) => format!("; a backup is in progress: {}", running.waits_for),
+        (None, Some(obstacle), _) => format!("; the next backup is delayed because {obstacle}"),
+        (None, None, Some(next)) => format!("; the next backup is due {}", relative_time(next, now())),
         (None, None, None) => String::new(),
     };
     line("backup", last + &next);
@@ -75,14 +81,14 @@ fn describe_backup(name: &Name, backup: &BackupStatus, style: Style, line: &mut 
         line("note", warning.clone());
     }
     if let Some(held) = &backup.held {
-        line("trouble", style.warning(held.summary(name)));
+        line("problem", style.warning(held.summary(name)));
         line("next", held.remedy(name));
     }
     if let Some(damage) = &backup.damage {
-        line("trouble", style.warning(damage.summary(name.as_str())));
+        line("problem", style.warning(damage.summary(name.as_str())));
     }
     if let Some(failure) = &backup.failure {
-        line("trouble", style.warning(format!("its backup has failed on {}: {}", failure.node, failure.reason)));
+        line("problem", style.warning(format!("the backup failed on {}: {}", failure.node, failure.reason)));
     }
     if let Some(remedy) = backup.remedy(Some(name)) {
         line("next", remedy);
@@ -98,16 +104,16 @@ pub(super) fn describe_all(workload: &Workload, style: Style, line: &mut impl Fn
     let earlier = status.kept_copies.iter().filter(|copy| copy.kind == MomentKind::EarlierCopy);
     let ages: Vec<String> = earlier.map(Moment::age).collect();
     if !ages.is_empty() {
-        line("earlier", format!("copies that are {} old", ages.join(", ")));
+        line("earlier", format!("copies from {} ago", ages.join(", ")));
     }
     if status.earlier_bytes > 0 {
-        line("room", format!("{} for earlier and held copies", bytes(status.earlier_bytes)));
+        line("space", format!("{} used by earlier and held copies", bytes(status.earlier_bytes)));
     }
     if status.has_data && !status.silent_hosts.is_empty() {
-        line("silent", format!("any copies on {} are left out here", some(&status.silent_hosts)));
+        line("note", format!("copies on unreachable hosts are not listed: {}", some(&status.silent_hosts)));
     }
     if status.backup.is_none() {
-        line("backup", "off. To turn backups on: postroad backups set LOCATION --key-file FILE".to_owned());
+        line("backup", "disabled. To enable backups: postroad backups set LOCATION --key-file FILE".to_owned());
     }
     describe(status, style, line);
     if let Some(restore) = &status.restore {
@@ -117,7 +123,7 @@ pub(super) fn describe_all(workload: &Workload, style: Style, line: &mut impl Fn
         line("restore", format!("{}: {}", relative_time(last.ended, now()), last.summary()));
     }
     if !status.kept_copies.is_empty() || status.backup.is_some() {
-        line("moments", format!("to list them, or return to one: postroad workload restore {name}"));
+        line("next", format!("To list or use restore points: postroad workload restore {name}"));
     }
 }
 
@@ -127,25 +133,29 @@ pub(super) fn remains(status: &WorkloadStatus) -> Vec<String> {
     let holders = status.held_copies().filter_map(|copy| copy.node.as_ref()).collect_set();
     if !holders.is_empty() {
         lines.push(format!(
-            "Held copies stay in the data directory of {}. To restore or release them, add the workload again",
+            "Held copies remain in the data directory of {}. To restore or release them, add the workload again",
             some(&holders)
         ));
     }
     if status.backup.is_some() {
-        lines.push("Its backups stay and no longer expire. A workload of the same name can restore them".to_owned());
+        lines.push(
+            "Its backups are kept and no longer expire. A workload with the same name can restore them".to_owned(),
+        );
     }
     let Some(data) = &status.data else { return lines };
     let owner = &data.owner;
     if data.is_doubted || data.loss().is_some() || data.is_unreachable(owner) {
-        lines.push(format!("Another host may have newer data than {owner}, so compare them before you delete any"));
+        lines.push(format!(
+            "Another host may have newer data than {owner}. Compare the hosts before you delete anything"
+        ));
         return lines;
     }
-    lines.push(format!("{owner} has the newest data, so keep that for as long as you may need it"));
+    lines.push(format!("{owner} has the newest data. Keep it for as long as you might need it"));
     // A held copy shares most of its blocks with the standby's files.
     if let Some(standby) = data.promotable()
         && holders.is_empty()
     {
-        lines.push(format!("To free the room of the older copy on {standby}, use docker volume rm or rm there"));
+        lines.push(format!("To free the disk space of the older copy, use docker volume rm or rm on {standby}"));
     }
     lines
 }
@@ -159,28 +169,32 @@ pub(in crate::cli::workload) fn release(context: &Context, name: &Name, yes: boo
     if let Some(status) = &workload.status {
         held.extend(status.held_copies());
         for node in &status.silent_hosts {
-            warnings.push(format!("{node} does not answer, so any copies that it holds stay"));
+            warnings.push(format!("held copies on {node}, if any, are not released, because it is unreachable"));
         }
     }
     let backup = workload.status.as_ref().and_then(|status| status.backup.as_ref()?.held.as_ref());
     let mut ids: Vec<String> = held.iter().map(|copy| copy.id.clone()).collect();
     ids.extend(backup.map(HeldBackupStatus::id));
     let mut output = if ids.is_empty() {
-        Output { human: format!("no copy of {name} is held"), ..answer }
+        Output { human: format!("{name} has no held copies"), ..answer }
     } else {
         let progress = ProgressOutput::new(context.style, context.global.json);
         for copy in &held {
             progress.line(format!("{}: {}", copy.id, describe_held(copy)));
         }
         if let Some(backup) = backup {
-            progress.line(format!("{}: the last full backup, which will expire like any other", backup.id()));
+            progress.line(format!("{}: the last full backup, which will expire normally", backup.id()));
         }
-        let count = plural(ids.len() as u64, "held moment");
-        confirm_by(name.as_str(), yes, &format!("{name} loses {count} for good, with all that exists only there"))?;
+        let count = plural(ids.len() as u64, "held restore point");
+        confirm_by(
+            name.as_str(),
+            yes,
+            &format!("{name} will permanently lose {count}, including any data that exists only there"),
+        )?;
         // List the copies explicitly, so that only the copies that were shown are released.
         let order = WorkloadRestoreOrder::Release { copies: ids.clone() };
         let answer = client.send(endpoint::WORKLOAD_RESTORE.with(name, &order))?;
-        let freed = if held.is_empty() { "" } else { "; the hosts free the disk space shortly" };
+        let freed = if held.is_empty() { "" } else { "; the hosts will free the disk space shortly" };
         Output { human: format!("released {count} of {name}{freed}"), ..answer }
     };
     output.data = json!({ "released": ids });
@@ -205,7 +219,7 @@ mod tests {
     fn a_workload_on_one_host_shows_its_backup_or_how_to_get_one() {
         let last = json!({ "age_seconds": 7_200, "bytes": 9, "node": "a" });
         for (more, expected) in [
-            (json!({}), "backup off. To turn backups on: postroad backups set"),
+            (json!({}), "backup disabled. To enable backups: postroad backups set"),
             (json!({ "backup": { "last": last } }), "backup 2 h old: 9 B, made on a"),
             (json!({ "backup": { "failure": { "cause": "no-restic", "node": "a" } } }), "next Install restic on a"),
             (json!({ "kept_copies": [{ "kind": "before-restore" }] }), "postroad workload data shop --release"),
@@ -224,10 +238,10 @@ mod tests {
         let lost = json!({ "owner": "a", "standby": "b", "copy": {}, "troubles": [{ "node": "a", "kind": "lost" }] });
         let held = json!([{ "kind": "before-deletion", "node": "b" }]);
         for (more, expected, names_deletion) in [
-            (json!({ "data": sound }), "the older copy on b", true),
+            (json!({ "data": sound }), "the older copy, use docker volume rm or rm on b", true),
             (json!({ "data": lost }), "may have newer data than a", false),
-            (json!({ "data": sound, "kept_copies": held }), "Held copies stay in the data directory of b", false),
-            (json!({ "backup": {} }), "Its backups stay", false),
+            (json!({ "data": sound, "kept_copies": held }), "Held copies remain in the data directory of b", false),
+            (json!({ "backup": {} }), "Its backups are kept", false),
         ] {
             let text = remains(&workload(&more).status.unwrap()).join("\n");
             assert!(text.contains(expected), "{text}");

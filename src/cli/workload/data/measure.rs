@@ -58,8 +58,9 @@ impl Subject<'_> {
                     format!("{line}: {} in {}", bytes(found.bytes), plural(found.files, "file"))
                 }
                 Some(_) if spec.containers.is_some() && self.original.is_empty() => {
-                    let message = format!("{owner} cannot start it, since it lacks the source of its {line}");
-                    let hint = "Put the data back there, from a backup if need be. Postroad makes no source anew";
+                    let message = format!("{owner} cannot start it, because the source of its {line} is missing");
+                    let hint =
+                        "Put the data back, from a backup if necessary. Postroad does not recreate a missing source";
                     report.found.push(finding("AVAILABILITY_NODE_UNFIT", message, hint));
                     format!("{line}: missing on {owner}")
                 }
@@ -72,13 +73,13 @@ impl Subject<'_> {
             None => return,
             Some(Ok(measured)) => measured,
             Some(Err(failure)) => {
-                let message = format!("its data was not measured: {}", failure.message);
+                let message = format!("could not measure its data: {}", failure.message);
                 return report.notes.push(finding(&failure.code, message, failure.hint.unwrap_or_default()));
             }
         };
         let mut found = Vec::new();
         for refusal in measured.roots.iter().filter_map(|root| root.refusal.as_ref()).chain(&measured.refusal) {
-            let hint = format!("Until that is mended, {name} can run only on {owner}");
+            let hint = format!("Until this is fixed, {name} can run only on {owner}");
             found.push(finding("AVAILABILITY_NOT_COPYABLE", format!("its data cannot be copied: {refusal}"), hint));
         }
         let pause = measured.pause_ms.max(1);
@@ -87,15 +88,16 @@ impl Subject<'_> {
             let busy = bytes(measured.busy_bytes);
             let pause = if pause < 1_000 { format!("{pause} ms") } else { format!("{} s", seconds(pause / 100 * 100)) };
             report.promises.push(format!(
-                "a copy would pause it for about {pause}, with {busy} of files being written; the limit is {} s",
+                "a copy would pause it for about {pause} ({busy} of files are being written); the limit is {} s",
                 seconds(limit)
             ));
         }
         if found.is_empty() && pause > limit {
-            let message = "the pause is over the limit, so copies may never succeed; a move still works".to_owned();
+            let message =
+                "copies may never succeed, because the pause exceeds the limit. A move still works".to_owned();
             let hint = format!(
-                "Give a large, busy database its own replication, behind a database balancer: postroad balancer \
-                 add. Or, if requests may wait that long, set --max-pause {}",
+                "For a large, busy database, use its own replication behind a database balancer: postroad balancer \
+                 add. If requests can wait that long, set --max-pause {} instead",
                 pause.div_ceil(1_000) + 1
             );
             found.push(finding("AVAILABILITY_LONG_PAUSE", message, hint));
@@ -110,9 +112,10 @@ impl Subject<'_> {
         // If there is a standby, the workload's status already reports this.
         if !data::has_standby(spec) && takes_majority(client, owner) {
             let message = format!(
-                "the loss of {owner}'s host would take the control nodes' majority with it, and a promotion needs that"
+                "a promotion would be impossible if the host of {owner} failed, because the control plane would lose \
+                 quorum"
             );
-            let hint = "Run three control nodes, each on its own host. This says how to get there: postroad status";
+            let hint = "Run three control nodes on separate hosts. For the next steps, run: postroad status";
             report.notes.push(finding("AVAILABILITY_SINGLE_POINT", message, hint));
         }
     }
@@ -139,7 +142,7 @@ pub(in crate::cli::workload) fn check(client: &Client, workload: &Workload, repo
     if !data::has_standby(&workload.spec) {
         return;
     }
-    let look = || format!("See more: postroad workload data {name}");
+    let look = || format!("For details: postroad workload data {name}");
     for trouble in &data.troubles {
         report.found.push(finding(
             "AVAILABILITY_NOT_COPYABLE",

@@ -41,15 +41,17 @@ pub(in crate::cli::workload) fn promote(
     let takes_copy = !data.is_doubted && data.standby.as_deref() == Some(to);
     let lack = if takes_copy { data.why_copy_is_incomplete() } else { None };
     if let Some(lack) = &lack {
-        facts.push(format!("{to} has only a part of the data: {lack}"));
+        facts.push(format!("{to} has only part of the data: {lack}"));
         if data.uncopied.iter().any(|place| place.starts_with('/')) {
-            facts.push(format!("If {to} has no such path, create it there, empty and for the workload's user"));
+            facts.push(format!(
+                "If the path does not exist on {to}, create it as an empty directory owned by the workload's user"
+            ));
         }
-        loss = format!("{loss}. It goes on with nothing in {}", data.uncopied.join(", "));
+        loss = format!("{loss}. It will start with no data in {}", data.uncopied.join(", "));
     }
     if let Some(why) = before.status.as_ref().and_then(|status| status.why_host_cannot_start(to)) {
-        facts.push(format!("{to} cannot start {name} at present: {why}"));
-        loss = format!("{loss}. It stays down until {to} can start it");
+        facts.push(format!("{to} cannot currently start {name}: {why}"));
+        loss = format!("{loss}. It will stay down until {to} can start it");
     }
     if let Some(status) = before.status.as_ref().filter(|_| takes_copy) {
         facts.extend(other_restore_points(status, to));
@@ -79,8 +81,8 @@ pub(in crate::cli::workload) fn promote(
         .is_some_and(|data| data.owner == to && data.replaced.iter().any(|replaced| replaced.node == *old))
     {
         output.human = format!(
-            "{}\n{old} does not start {name} again, and its data stays untouched in {}. Nothing is merged.\nOnce you \
-             have what you need of it: postroad workload data {name} --discard {old}",
+            "{}\n{old} will not start {name} again. Its data remains untouched in {}, and is not merged.\nWhen you no \
+             longer need that data: postroad workload data {name} --discard {old}",
             output.human,
             super::places(&after.spec)
         );
@@ -93,8 +95,8 @@ pub(in crate::cli::workload) fn promote(
 pub(in crate::cli::workload) fn require_leader(answer: &Output, effect: &str) -> Result<(), Failure> {
     let Some(warning) = answer.warnings.first() else { return Ok(()) };
     let message = format!("{effect}, because the control plane has no leader or has lost quorum: {warning}");
-    let hint = "If an election is in progress, try again in a few seconds. If hosts are gone for good, name each of \
-                them: postroad recover CLUSTER --off NODE";
+    let hint = "If an election is in progress, try again in a few seconds. If hosts are permanently lost, list each of \
+        them: postroad recover CLUSTER --off NODE";
     Err(Refusal::new(code::NO_LEADER, message, hint).into())
 }
 
@@ -121,8 +123,8 @@ fn other_restore_points(status: &WorkloadStatus, to: &str) -> Vec<String> {
     }
     if let Some(target) = copy.and_then(|copy| points.rollback_target(copy)) {
         facts.push(format!(
-            "This copy belongs to revision {target}, and {name} stays on its current revision. To return to it afterwards: \
-             postroad workload rollback {name} {target}"
+            "This copy was written by revision {target}, but {name} will stay on its current revision. To roll back \
+             afterwards: postroad workload rollback {name} {target}"
         ));
     }
     let on_standby = || status.kept_copies.iter().filter(|copy| copy.node.as_deref() == Some(to));
@@ -141,8 +143,9 @@ fn other_restore_points(status: &WorkloadStatus, to: &str) -> Vec<String> {
 
 fn no_copy(name: &Name, data: &DataStatus, message: String) -> Failure {
     let owner = &data.owner;
-    Failure::refused(code::DATA_NO_COPY.as_str(), message)
-        .hint(format!("See which nodes have its data, and whether {owner} answers: postroad workload data {name}"))
+    Failure::refused(code::DATA_NO_COPY.as_str(), message).hint(format!(
+        "Check which nodes have its data and whether {owner} is reachable: postroad workload data {name}"
+    ))
 }
 
 /// Returns what the operator must know before a promotion, and the loss to confirm. The cluster decides what is
@@ -151,37 +154,42 @@ fn consequences(workload: &Workload, data: &DataStatus, to: &str) -> Result<(Vec
     let name = &workload.name;
     let owner = &data.owner;
     let state = match data.loss() {
-        Some(trouble) if data.is_set_back => format!("The data of the owner {owner} is outdated: {}", trouble.reason),
-        Some(trouble) => format!("The owner {owner} cannot go on: {}", trouble.reason),
+        Some(trouble) if data.is_set_back => format!("The data on the owner {owner} is outdated: {}", trouble.reason),
+        Some(trouble) => format!("The owner {owner} cannot run the workload: {}", trouble.reason),
         None if data.is_unreachable(owner) => {
-            format!("The owner {owner} is unreachable. If it returns first, {name} starts there and loses nothing")
+            format!(
+                "The owner {owner} is unreachable. If it comes back before the promotion, {name} starts there with no \
+                 data loss"
+            )
         }
-        None => format!("The owner {owner} answers"),
+        None => format!("The owner {owner} is reachable"),
     };
     if data.is_doubted {
         let fact =
-            "The cluster was restored, and its hosts have not shown which of them has the newest data".to_owned();
-        let loss = format!("{name} goes on with the files that {to} has now, without what is newer on another host");
+            "The cluster was restored, and its hosts have not reported which of them has the newest data".to_owned();
+        let loss =
+            format!("{name} will continue with the files currently on {to}, and lose any newer writes on other hosts");
         return Ok((vec![fact], loss));
     }
     if to == owner {
-        let loss = format!("{name} goes on with the files that {to} has now, and they replace the standby's copy");
-        return Ok((vec![state, format!("Now {}", data.copy_summary())], loss));
+        let loss =
+            format!("{name} will continue with the files currently on {to}, which will replace the standby's copy");
+        return Ok((vec![state, format!("Currently, {}", data.copy_summary())], loss));
     }
     if let Some(old) = data.replaced.iter().find(|old| old.node == to) {
         let fact = format!("{to} was the owner until {}", relative_time(old.since, now()));
-        let loss = format!("{name} goes on with the files that {to} has now, without what was written on {owner}");
+        let loss =
+            format!("{name} will continue with the files currently on {to}, and lose everything written on {owner}");
         return Ok((vec![state, fact], loss));
     }
     if data.standby.as_deref() != Some(to) {
         return Err(no_copy(name, data, format!("{to} is not the standby of {name}")));
     }
     if !data.is_unreachable(owner) && data.loss().is_none() {
-        let message = format!("{owner} owns the data of {name} and answers, so a promotion would lose data needlessly");
+        let message = format!("promoting {name} would lose data unnecessarily, because its owner {owner} is reachable");
         return Err(Failure::refused(code::DATA_OWNER_ANSWERS.as_str(), message).hint(format!(
-            "Move it, which loses nothing: postroad workload move {name} {to}. If {owner} has only just failed, try \
-             again in a moment. If data was deleted or damaged, return to an earlier moment: postroad workload restore \
-             {name}"
+            "To switch owners without data loss: postroad workload move {name} {to}. If {owner} has only just failed, \
+             try again shortly. If data was deleted or corrupted, use a restore point: postroad workload restore {name}"
         )));
     }
     let copy =

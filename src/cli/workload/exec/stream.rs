@@ -40,7 +40,8 @@ pub(super) fn run(context: &Context, start: &CommandStart) -> Result<Output, Fai
     let is_json = context.global.json;
     let is_raw = start.has_input && start.terminal.is_some();
     if is_raw && (is_json || !io::stdin().is_terminal()) {
-        return Err(Failure::usage("-i with -t needs a terminal as its input, and no --json").hint("Leave -t out"));
+        return Err(Failure::usage("-i with -t requires a terminal on standard input, and cannot be used with --json")
+            .hint("Remove -t"));
     }
     let runtime = runtime()?;
     let mut kept = is_json.then(KeptOutput::default);
@@ -70,7 +71,10 @@ pub(super) fn run(context: &Context, start: &CommandStart) -> Result<Output, Fai
 }
 
 fn local(what: &str, error: &io::Error) -> Failure {
-    Failure::failed("EXEC_FAILED", format!("could not {what} here, so the command was ended: {error}"))
+    Failure::failed(
+        "EXEC_FAILED",
+        format!("the command was terminated, because this machine could not {what}: {error}"),
+    )
 }
 
 async fn first_of(mut signals: Vec<(SignalKind, Signal)>) -> SignalKind {
@@ -88,7 +92,7 @@ async fn pass_input(host: &mut (impl AsyncWrite + Unpin), start: &CommandStart) 
     if start.terminal.is_some() {
         let (sender, mut changes) = match signal(SignalKind::window_change()) {
             Ok(changes) => (sender.clone(), changes),
-            Err(error) => return local("follow the terminal's size", &error),
+            Err(error) => return local("track the terminal size", &error),
         };
         // The size may have changed since the request.
         tokio::spawn(async move {
@@ -160,6 +164,8 @@ async fn pass_output(mut host: impl AsyncRead + Unpin, mut kept: Option<&mut Kep
 
 fn cut(error: &io::Error) -> Failure {
     let cause = if error.kind() == io::ErrorKind::InvalidData { format!(": {error}") } else { String::new() };
-    Failure::unreachable(format!("the connection was cut before the command's end, so its output is incomplete{cause}"))
-        .hint("Check what the command has done, and whether the nodes are up: postroad status")
+    Failure::unreachable(format!(
+        "the output is incomplete, because the connection was lost before the command finished{cause}"
+    ))
+    .hint("Check what the command did, and whether the nodes are up: postroad status")
 }

@@ -82,7 +82,9 @@ pub(in crate::cli) fn prepare(
             resolve(&flags.with(if flags.has("compose") { "build" } else { "push" }, ""))?
         }
         Err(failure) if failure.code == "IMAGE_NOT_PINNED" => {
-            return Err(failure.hint("Check the image's name. If it is on this machine, or built here, add --build"));
+            return Err(
+                failure.hint("Check the image name. If the image is on this machine or is built here, add --build")
+            );
         }
         resolved => resolved?,
     };

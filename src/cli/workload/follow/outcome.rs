@@ -27,7 +27,7 @@ pub(super) fn report(
     let View { answer, workload, .. } = view;
     let rollout = view.rollout.as_ref();
     let name = &workload.name;
-    let course = rollout.map_or_else(|| "the cluster has accepted the change".to_owned(), RolloutStatus::summary);
+    let course = rollout.map_or_else(|| "the cluster accepted the change".to_owned(), RolloutStatus::summary);
     let mut lines = vec![printable(&format!("workload {name}: {course}")).into_owned()];
     lines.extend(written.into_iter().flat_map(text::failed_output));
     if let Some(error) = rollout.and_then(|rollout| rollout.error.as_ref())
@@ -35,7 +35,7 @@ pub(super) fn report(
         && outcome == Outcome::Failed
         && error.kind != FailureKind::Unprepared
     {
-        lines.push(format!("See all output on that node: postroad workload logs {name} --on {node}"));
+        lines.push(format!("For the full output on that node: postroad workload logs {name} --on {node}"));
     }
     lines.extend(workload.status.as_ref().filter(|_| outcome != Outcome::Unknown).map(serving));
     lines.extend(next_step(outcome, workload, rollout));
@@ -47,20 +47,22 @@ pub(super) fn report(
 
 fn next_step(outcome: Outcome, workload: &Workload, rollout: Option<&RolloutStatus>) -> Option<String> {
     let name = &workload.name;
-    let follow = format!("Follow it: postroad workload wait {name}");
-    let look = format!("See its nodes and health check: postroad workload show {name}");
+    let follow = format!("To follow it: postroad workload wait {name}");
+    let look = format!("Check its nodes and health check: postroad workload show {name}");
     let state = rollout.map(|rollout| rollout.state);
     Some(match outcome {
         Outcome::Done => return None,
         Outcome::Detached => format!("The rollout continues. {follow}"),
-        Outcome::Interrupted => format!("The command was interrupted, and the rollout continues. {follow}"),
+        Outcome::Interrupted => format!("The command was interrupted, but the rollout continues. {follow}"),
         Outcome::Deferred | Outcome::Stopped => {
-            format!("The workload is stopped, and the rollout waits for its start: postroad workload start {name}")
+            format!(
+                "The workload is stopped, so the rollout will run when you start it: postroad workload start {name}"
+            )
         }
-        Outcome::Superseded => format!("Another command has begun a later rollout. {follow}"),
-        Outcome::Unknown => format!("The node no longer answers, so the rollout's result is unknown. {follow}"),
+        Outcome::Superseded => format!("Another command started a newer rollout. {follow}"),
+        Outcome::Unknown => format!("The rollout's result is unknown, because the node stopped responding. {follow}"),
         Outcome::TimedOut if state.is_none_or(RolloutState::is_under_way) => {
-            format!("The command has stopped waiting, and the rollout continues. {follow}")
+            format!("The command timed out, but the rollout continues. {follow}")
         }
         Outcome::TimedOut => {
             let step = workload.status.as_ref().and_then(|status| text::next_step(name, status));
@@ -68,12 +70,12 @@ fn next_step(outcome: Outcome, workload: &Workload, rollout: Option<&RolloutStat
         }
         Outcome::Failed => match rollout {
             Some(rollout) if rollout.state == RolloutState::RolledBack => format!(
-                "Check real traffic. The failure stays in the status until the next rollout, or until you accept \
-                     revision {0}: postroad workload rollback {name} {0}",
+                "Check that real traffic is being served. The status shows the failure until the next rollout, or \
+                 until you accept revision {0}: postroad workload rollback {name} {0}",
                 rollout.target()
             ),
             Some(rollout) if rollout.state.is_under_way() => format!("The rollback continues. {follow}"),
-            _ => format!("{look}\nSee the program's whole output: postroad workload logs {name}"),
+            _ => format!("{look}\nFor the program's full output: postroad workload logs {name}"),
         },
     })
 }
@@ -91,8 +93,8 @@ fn serving(status: &WorkloadStatus) -> String {
     let places = places.collect::<Vec<_>>().join("; ");
     let because = status.reason.as_ref().map(|reason| format!(": {}", printable(reason))).unwrap_or_default();
     match status.state {
-        WorkloadState::Unknown => format!("It is unknown what serves now{because}"),
-        _ if places.is_empty() => format!("No replica serves now{because}"),
+        WorkloadState::Unknown => format!("It is unknown which replicas are serving{because}"),
+        _ if places.is_empty() => format!("No replica is serving{because}"),
         WorkloadState::Degraded => format!("Serving now: {places}\nThe workload is degraded{because}"),
         _ => format!("Serving now: {places} ({} of {} replicas)", status.serving().count(), status.wanted),
     }

@@ -42,7 +42,9 @@ impl Filter {
         let node = newest.node.clone();
         let mut warnings = Vec::new();
         if newest.times.len() < newest.lines.len() && !self.prefix.is_empty() {
-            warnings.push(format!("{node} runs an earlier release, so only its newest 256 KiB were searched"));
+            warnings.push(format!(
+                "only the newest 256 KiB of logs on {node} were searched, because it runs an older release"
+            ));
         }
         let mut lines = timed(newest);
         let mut before = newest.earlier.take();
@@ -67,16 +69,14 @@ impl Filter {
                     before = part.earlier;
                 }
                 Some(Err(failure)) => {
-                    warnings.push(format!("earlier lines of {node} are missing: {}", failure.message));
+                    warnings.push(format!("could not read earlier lines from {node}: {}", failure.message));
                     break;
                 }
                 None => break,
             }
         }
         if lacks_times {
-            warnings.push(format!(
-                "--since leaves out lines that an earlier release has recorded without their time ({node})"
-            ));
+            warnings.push(format!("--since skipped lines that an older release recorded without timestamps ({node})"));
         }
         kept.truncate(self.count);
         (newest.lines, newest.times) = kept.into_iter().rev().unzip();
@@ -111,7 +111,7 @@ pub(in crate::cli::workload) fn parse_since(text: &str, now: WallTime) -> Result
     if let Some(time) = dated.into_iter().flatten().next() {
         return Ok(WallTime(u64::try_from(time.unix_timestamp_nanos() / 1_000_000).unwrap_or(0)));
     }
-    let wrong = || "write it as 90s, 30min, 1h30m, 2d, 2026-03-01 or 2026-03-01T10:00:00Z".to_owned();
+    let wrong = || "use a format such as 90s, 30min, 1h30m, 2d, 2026-03-01 or 2026-03-01T10:00:00Z".to_owned();
     let mut rest = text;
     let mut ago = 0_u64;
     loop {

@@ -93,13 +93,13 @@ pub(super) fn tool() -> Tool {
 
 /// Converts a call to CLI arguments. The CLI parser rejects fields that the operation does not accept.
 pub(super) fn words(arguments: &Value) -> Result<Vec<String>, Failure> {
-    let wrong = |what: String| Failure::usage(what).hint("The tool's input schema describes the arguments");
+    let wrong = |what: String| Failure::usage(what).hint("See the tool's input schema");
     let has = |name: &str| !arguments[name].is_null();
     let name: Name = arguments["workload"]
         .as_str()
         .unwrap_or_default()
         .parse()
-        .map_err(|error| wrong(format!("workload is wrong: {error}")))?;
+        .map_err(|error| wrong(format!("invalid workload name: {error}")))?;
     let verb = match OPERATIONS.iter().find(|(operation, _)| arguments["operation"] == *operation) {
         Some((_, "adopt")) if has("image") || has("compose") => "add",
         Some((_, verb)) => verb,
@@ -116,7 +116,7 @@ pub(super) fn words(arguments: &Value) -> Result<Vec<String>, Failure> {
     {
         let (parameter, flag) = parameters()
             .find(|(parameter, _)| parameter.name == key)
-            .ok_or_else(|| wrong(format!("there is no argument {key:?}")))?;
+            .ok_or_else(|| wrong(format!("unknown argument {key:?}")))?;
         for value in values(parameter.kind, argument).ok_or_else(|| wrong(format!("{key} has the wrong type")))? {
             words.push(match (key.as_str(), value.as_str()) {
                 ("confirm", _) if value != name.as_str() => return Err(wrong(format!("confirm must be {name}"))),
@@ -124,7 +124,7 @@ pub(super) fn words(arguments: &Value) -> Result<Vec<String>, Failure> {
                 ("priorityMode", "true") if has("failbackDelaySeconds") => continue,
                 ("priorityMode", "true") => format!("--{flag}={FAILBACK_SECONDS}"),
                 ("priorityMode", _) if has("failbackDelaySeconds") => {
-                    return Err(wrong("failbackDelaySeconds needs priorityMode".to_owned()));
+                    return Err(wrong("failbackDelaySeconds requires priorityMode".to_owned()));
                 }
                 ("priorityMode", _) => format!("--{flag}="),
                 ("detach", "false") => continue,
@@ -174,7 +174,7 @@ mod tests {
             ("remove", json!({}), "unknown"),
             ("disable", json!({ "confirm": "yes" }), "confirm must be shop"),
             ("update", json!({ "maxSurge": "3" }), "wrong type"),
-            ("update", json!({ "surge": 3 }), "no argument"),
+            ("update", json!({ "surge": 3 }), "unknown argument"),
             ("stop", json!({ "maxSurge": 3 }), "unexpected argument"),
         ] {
             assert!(line(operation, arguments).is_err_and(|error| error.contains(expected)), "{expected}");

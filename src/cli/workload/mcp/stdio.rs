@@ -81,7 +81,7 @@ impl StdioTransport {
                 }
             }
             Ok(_) => (ErrorData::invalid_request("a message must be one JSON object", None), None),
-            Err(_) => (ErrorData::parse_error("this is not JSON", None), None),
+            Err(_) => (ErrorData::parse_error("invalid JSON", None), None),
         };
         // Ignore the error, because a closed stdout ends the session anyway.
         let _ = self.write(&ServerJsonRpcMessage::error(error, id));
@@ -107,7 +107,7 @@ fn read_lines(lines: &mpsc::Sender<Vec<u8>>) -> Result<(), Failure> {
         let mut line = Vec::new();
         let length = io::stdin().lock().take(LINE_BYTES_MAX).read_until(b'\n', &mut line).unwrap_or(0);
         if length as u64 == LINE_BYTES_MAX {
-            return Err(Failure::usage(format!("a message has {LINE_BYTES_MAX} bytes or more"))
+            return Err(Failure::usage(format!("message too large: it must be smaller than {LINE_BYTES_MAX} bytes"))
                 .hint("Send one message per line"));
         }
         if length == 0 || (!line.trim_ascii().is_empty() && lines.blocking_send(line).is_err()) {

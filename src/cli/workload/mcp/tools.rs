@@ -62,8 +62,8 @@ fn reader(name: &'static str, verb: &str, parser: &clap::Command) -> Tool {
         schema["required"] = json!(["workload"]);
     }
     if verb == "logs" {
-        let lines = json!({ "type": "integer", "minimum": 0, "description": "How many lines of each node" });
-        let node = json!({ "type": "string", "description": "The node whose replicas have written them" });
+        let lines = json!({ "type": "integer", "minimum": 0, "description": "The number of lines to return per node" });
+        let node = json!({ "type": "string", "description": "The node to read the logs from" });
         schema["properties"]["lines"] = lines;
         schema["properties"]["node"] = node;
     }
@@ -95,8 +95,8 @@ pub(super) fn call(tool: &str, arguments: JsonObject) -> Option<Result<Call, Wro
 
 fn typed<T: DeserializeOwned>(arguments: &Value) -> Result<T, WrongArguments> {
     T::deserialize(arguments).map_err(|error| {
-        let failure = Failure::usage(format!("the arguments are wrong: {error}"));
-        WrongArguments::Schema(failure.hint("The tool's input schema describes them"))
+        let failure = Failure::usage(format!("invalid arguments: {error}"));
+        WrongArguments::Schema(failure.hint("See the tool's input schema"))
     })
 }
 
@@ -111,7 +111,7 @@ fn read(verb: &str, arguments: &Value) -> Result<Vec<String>, WrongArguments> {
         let WorkloadArguments { workload } = typed(arguments)?;
         let name: Name = workload
             .parse()
-            .map_err(|error| WrongArguments::Value(Failure::usage(format!("workload is wrong: {error}"))))?;
+            .map_err(|error| WrongArguments::Value(Failure::usage(format!("invalid workload name: {error}"))))?;
         words.extend(["--".to_owned(), name.to_string()]);
     }
     Ok(words)

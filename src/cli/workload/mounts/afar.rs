@@ -45,8 +45,9 @@ pub(super) fn check(
         let path = Path::new(local);
         let place = wanted.mount.place();
         if mount.is_relative() && mount.kind == MountKind::Host {
-            let message = format!("{} is {local} on this machine, which is no path of the hosts", mount.name);
-            return Err(refused(&message, "Write the hosts' own absolute path in the Compose file"));
+            let message =
+                format!("{} resolves to {local} on this machine, which is not a path on the hosts", mount.name);
+            return Err(refused(&message, "In the Compose file, use the absolute path on the hosts"));
         }
         let Some(node) = node else { continue };
         if mount.kind != MountKind::Data {
@@ -55,22 +56,26 @@ pub(super) fn check(
         if mount.origin != MountOrigin::Bind {
             if local::has_volume(local) {
                 warnings.push(format!(
-                    "the volume {local} of this machine is not copied, and {place} gets {} of {node}. To bring its \
+                    "{place} uses {} on {node}, and the volume {local} on this machine is not copied. To transfer its \
                      data, restore a dump with: postroad workload exec {workload} -i",
                     mount.storage()
                 ));
             }
         } else if mount.is_relative() {
             if mount.is_read_only && !path.exists() {
-                warnings.push(format!("this machine lacks {local}, so {place} is empty unless {node} has it already"));
+                warnings.push(format!(
+                    "{place} will be empty unless {node} already has the files, because {local} does not exist on this \
+                     machine"
+                ));
             }
             if let Some(container) = local::user_of(local)
                 && !mount.is_read_only
                 && !is_empty(path)
             {
-                let message =
-                    format!("the container {container} on this machine uses {local}, so a copy could be torn");
-                return Err(refused(&message, "Stop it first, as with: docker compose stop"));
+                let message = format!(
+                    "a copy of {local} could be inconsistent, because container {container} on this machine is using it"
+                );
+                return Err(refused(&message, "Stop the container first, for example with: docker compose stop"));
             }
         } else {
             // Compose expands `~` and `${PWD}` to these paths.
@@ -83,14 +88,15 @@ pub(super) fn check(
             let images = spec.images.values().cloned().collect();
             let task = StorageTask::Path { path: local.clone(), is_made: false, workload, images };
             if !jobs::run::<bool>(client, node, Task::Storage(task))? {
-                let message = format!("{place} mounts {local}, which is a path of this machine that {node} lacks");
+                let message =
+                    format!("{place} mounts {local}, which is a path on this machine that does not exist on {node}");
                 let hint = format!(
-                    "To have it copied, write it relative to the Compose file, as in ./data. To use that path of {node}, \
-                     create it there"
+                    "To have it copied, use a path relative to the Compose file, such as ./data. To use that path on \
+                     {node}, create it there"
                 );
                 return Err(refused(&message, &hint));
             }
-            warnings.push(format!("{place} gets {local} of {node}, and not the files at that path on this machine"));
+            warnings.push(format!("{place} uses {local} on {node}, not the files at that path on this machine"));
         }
     }
     Ok(warnings)

@@ -28,7 +28,8 @@ pub(super) fn find(
 ) -> Result<(ImageVolumes, Option<Failure>), Failure> {
     let host = jobs::engines(client)?.hosts.into_iter().find(|host| Some(host.id) == spec.pinned_on);
     let host = host.ok_or_else(|| {
-        Failure::failed("ENGINE_FAILED", "the host of the images is gone").hint("Run the command again")
+        Failure::failed("ENGINE_FAILED", "the host that pinned the images is no longer available")
+            .hint("Run the command again")
     })?;
     let of = |images: &BTreeMap<String, PinnedImage>| -> Result<ImageVolumes, Failure> {
         ask(client, &host.node, StorageTask::ImageVolumes { images: images.clone() })

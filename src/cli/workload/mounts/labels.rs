@@ -55,8 +55,8 @@ pub(super) fn settle(
             mount.selinux.clear();
         }
         if has_selinux {
-            let warning = "below format level 4, replicas do not relabel files for SELinux, as z or Z at a mount asks. \
-                           Label them once: chcon -R -t container_file_t PATH";
+            let warning = "the z and Z mount options are ignored, because replicas cannot relabel files for SELinux \
+                below format level 4. Label the files once: chcon -R -t container_file_t PATH";
             draft.warnings.push(warning.to_owned());
         }
     }

@@ -33,18 +33,18 @@ pub(super) fn leave_out_ingress(
     if before.is_some_and(|before| !before.host_uses.contains(&HostUse::Ports)) {
         spec.host_uses.remove(&HostUse::Ports);
         return Ok(Some(format!(
-            "none of the project's ports is published, since the ingress of {node} has {numbers}; requests reach the \
-             workload by --url. To publish the other ports, take {numbers} out of the Compose file"
+            "none of the project's ports are published, because the ingress on {node} uses {numbers}. Requests reach \
+             the workload through --url. To publish the other ports, remove {numbers} from the Compose file"
         )));
     }
     *definition = without;
-    let warning = format!("the project does not publish {numbers}, which the ingress of {node} uses");
+    let warning = format!("the project does not publish {numbers}, which the ingress on {node} uses");
     let others = if before.is_none() { list_published(definition) } else { Vec::new() };
     if others.is_empty() {
         return Ok(Some(format!("{warning}. Requests reach the workload through --url")));
     }
     Ok(Some(format!(
-        "{warning}, but it does publish {}. Release 0.3.0 published no port in this case. To keep a port private, \
+        "{warning}, but it does publish {}. Release 0.3.0 published no ports in this case. To keep a port private, \
          remove it from the Compose file or bind it to 127.0.0.1",
         printable(&others.join(", "))
     )))
@@ -87,9 +87,10 @@ pub(in crate::cli::workload) fn find_busy(client: &Client, workload: &Name, sett
     for (address, why) in busy {
         obstacles.push(Obstacle {
             code: "HOST_PORT_BUSY".to_owned(),
-            message: format!("{node} cannot publish {address}, since {why}"),
-            hint: "Change the port in the Compose file, or free it. The node itself has those of its postroad.toml"
-                .to_owned(),
+            message: format!("{node} cannot publish {address}, because {why}"),
+            hint:
+                "Free the port, or change it in the Compose file. The node itself uses the ports in its postroad.toml"
+                    .to_owned(),
         });
     }
     obstacles

@@ -105,8 +105,8 @@ impl Kept<'_> {
             }
             if let Some(difference) = difference {
                 settled.warnings.push(format!(
-                    "{difference}, and this update does not change the node's files. Copy them there, or have every \
-                     update deploy them with --mount PATH=config"
+                    "{difference}, and this update does not change the files on the node. Copy them manually, or \
+                     deploy them with every update by adding --mount PATH=config"
                 ));
             }
         }
@@ -148,8 +148,8 @@ impl Kept<'_> {
             return false;
         }
         let question = format!(
-            "{difference}, where it may have been changed too. With yes, your files overwrite the node's; with any \
-             other answer, the update goes on without them"
+            "{difference}, and the node's copy may also have been modified. Answer yes to overwrite it with your \
+             files. Any other answer continues the update without them"
         );
         confirm(false, &printable(&question)).is_ok()
     }
@@ -163,7 +163,10 @@ impl Kept<'_> {
         }
         let task = StorageTask::Compare { path: source.to_owned(), digests: digests.clone() };
         let Some(mut names): Option<Vec<String>> = jobs::run(self.client, node, Task::Storage(task))? else {
-            return Ok(Some(format!("{node} cannot read {source}, so it was not compared with {}", local.display())));
+            return Ok(Some(format!(
+                "could not compare {} with {source}, because {node} cannot read it",
+                local.display()
+            )));
         };
         // The local files may be live data that a container is writing, so skip files that changed in the meantime.
         names.retain(|name| archive::digest(local, name).is_some_and(|now| digests.get(name) == Some(&now)));

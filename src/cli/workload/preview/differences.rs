@@ -131,8 +131,8 @@ impl Project<'_> {
         all.add(
             Topic::General,
             "compose-up",
-            "the node stops containers that docker compose up or run creates in place of its own",
-            "Update it with workload set. docker exec, stop and start work while the workload runs",
+            "if docker compose up or run creates containers in place of the node's own, the node stops them",
+            "Update with workload set. docker exec, stop and start work while the workload is running",
         );
         self.add_gaps(&mut all);
         self.add_restarts(&mut all);
@@ -157,7 +157,7 @@ impl Project<'_> {
         if self.has_level_4 {
             why_renewed(self.spec, self.has_lease)
         } else {
-            Some(("the cluster is below format level 4", "Keep them in a volume, or upgrade all nodes"))
+            Some(("the cluster is below format level 4", "Store them in a volume, or upgrade all nodes"))
         }
     }
 
@@ -185,8 +185,8 @@ impl Project<'_> {
                 Topic::Ports,
                 "ports",
                 self.select(|_, service| has_ports(service)),
-                "ports are not published, since the project may change its host",
-                "Reach it by --url or --from, or name one node with --on",
+                "ports are not published, because the project can move to another host",
+                "Use --url or --from, or pin it to one node with --on",
             );
         }
     }
@@ -194,26 +194,32 @@ impl Project<'_> {
     fn add_renewal(&self, all: &mut Differences) {
         let Some((why, hint)) = self.why_renewed() else {
             if self.awaits_relays {
-                let message = "with three relays it gets a lease; a reboot then loses files outside volumes";
+                let message =
+                    "once the cluster has three relays, it gets a lease, and a reboot then loses files outside volumes";
                 all.add(
                     Topic::Data,
                     "lease-later",
                     message,
-                    "To keep its containers, do without failover: one --on NODE",
+                    "To keep its containers, disable failover with a single --on NODE",
                 );
             }
             return;
         };
-        let message = format!("a reboot, a stop or a restart of the engine loses files outside volumes, since {why}");
+        let message = format!("files outside volumes are lost on a reboot, stop or engine restart, because {why}");
         all.add(Topic::Data, "files-lost", &message, hint);
         all.add_for(
             Topic::Data,
             "runs-again",
             self.select(|name, service| self.may_finish(name, service) && self.is_forgotten(name, service)),
-            "a run that has finished is repeated in each new replica",
-            "Make a seed or a migration safe to repeat",
+            "runs again in each new replica, even if it has completed",
+            "Make seed scripts and migrations idempotent",
         );
-        all.add(Topic::General, "stop-ends", "docker stop and restart: \"no\" hold only until the next replica", "");
+        all.add(
+            Topic::General,
+            "stop-ends",
+            "docker stop and restart: \"no\" only last until the next replica starts",
+            "",
+        );
     }
 
     fn add_files(&self, all: &mut Differences) {
@@ -224,12 +230,7 @@ impl Project<'_> {
         let copied = relative(MountKind::Data);
         if !copied.is_empty() {
             let message = format!("{copied}: containers use a copy in the node's data directory");
-            all.add(
-                Topic::Data,
-                "copied",
-                &message,
-                "Point backup scripts there, or mount an absolute path of the host",
-            );
+            all.add(Topic::Data, "copied", &message, "Point backup scripts there, or mount an absolute host path");
         }
         let stored = relative(MountKind::Config);
         if !stored.is_empty() {
@@ -261,7 +262,7 @@ impl Project<'_> {
             all.add(
                 Topic::Requests,
                 "loopback",
-                "visitors come from 127.0.0.1, which a server may trust",
+                "clients appear to come from 127.0.0.1, which a server may trust",
                 "Upgrade all nodes first",
             );
         } else if !forwarded::is_configured(self.spec, self.outline) {
@@ -275,7 +276,7 @@ impl Project<'_> {
             Topic::Requests,
             "no-address",
             self.select(|name, service| has_ports(service) && !self.is_main(name) && !has_address(name)),
-            "no URL leads there",
+            "no URL routes to it",
             "If it serves HTTP, add --url 'https://NAME#service=SERVICE#port=PORT'",
         );
     }
@@ -285,8 +286,8 @@ impl Project<'_> {
             all.add(
                 Topic::Updates,
                 "two-replicas",
-                "two replicas can run at once, on different hosts",
-                "--mode strict rules that out",
+                "two replicas can run at the same time, on different hosts",
+                "To prevent this, use --mode strict",
             );
             return;
         }
@@ -303,7 +304,7 @@ impl Project<'_> {
                         Topic::Updates,
                         "gap",
                         vec![name],
-                        &format!("an update has a gap, because {gap}"),
+                        &format!("updates cause downtime, because {gap}"),
                         gap.remedy(),
                     );
                 }
@@ -316,14 +317,14 @@ impl Project<'_> {
             Topic::Updates,
             "gap",
             stopping,
-            "an update has a gap, since an overlap needs Docker and format level 4",
+            "updates cause downtime, because start-first requires Docker and format level 4",
             "Run it on Docker, and upgrade all nodes",
         );
         all.add_for(
             Topic::Updates,
             "overlap",
             overlapping,
-            "an update runs the old and the new container side by side",
+            "updates run the old and new containers side by side",
             "If that is unsafe, use --mode strict and remove start-first",
         );
     }
@@ -338,8 +339,8 @@ impl Project<'_> {
             Topic::General,
             "returns",
             self.select(returns),
-            "until finished, restarted after a reboot, and without a policy after a crash",
-            "restart: \"no\" keeps a service down that nothing needs",
+            "until it completes, restarted after a reboot, and also after a crash if it has no restart policy",
+            "To keep a service down, set restart: \"no\", provided that nothing depends on it",
         );
         let finishing =
             self.select(|name, service| self.may_finish(name, service) && !self.is_forgotten(name, service));
@@ -349,7 +350,7 @@ impl Project<'_> {
             if has_one_off { Topic::Updates } else { Topic::General },
             "finished",
             finishing,
-            "after an exit with 0, run again only if changed, or on new volumes",
+            "after exit status 0, runs again only if it changes or gets new volumes",
             "To run it again: docker start",
         );
         let is_checked = |service: &Value| {
@@ -357,43 +358,54 @@ impl Project<'_> {
             check.is_object() && check["disable"] != true && check["test"][0] != "NONE"
         };
         let checked = self.select(|_, service| is_checked(service) && !is_one_off(service));
-        all.add_for(Topic::General, "unhealthy", checked, "restarted after turning unhealthy and staying so", "");
+        all.add_for(Topic::General, "unhealthy", checked, "restarted if it stays unhealthy", "");
     }
 
     fn add_details(&self, all: &mut Differences) {
         let dependent = self.select(|_, service| service["depends_on"].as_object().is_some_and(|all| !all.is_empty()));
-        all.add_for(Topic::General, "order", dependent, "a start after a reboot waits for depends_on", "");
+        all.add_for(Topic::General, "order", dependent, "waits for depends_on when starting after a reboot", "");
         if !self.spec.program.environment.is_empty() && self.select(|_, _| true).len() > 1 {
-            let hint = "Put a variable of one service into the Compose file";
-            all.add(Topic::Settings, "variables", "--env goes to every service, and a change replaces them all", hint);
+            let hint = "To set a variable for one service, use the Compose file";
+            all.add(
+                Topic::Settings,
+                "variables",
+                "--env applies to every service, so changing it recreates them all",
+                hint,
+            );
         }
         if self.has_podman {
             all.add(
                 Topic::Settings,
                 "names",
-                "on Podman, containers lack Compose's names and the project's label",
+                "on Podman, containers do not get Compose's names or project label",
                 "Use workload exec and workload logs instead of Compose's commands",
             );
         } else {
             let unbounded = self.select(|_, service| service["logging"].is_null());
-            all.add_for(Topic::General, "logs", unbounded, "Docker keeps 30 MB of the log", "Set logging for more");
+            all.add_for(
+                Topic::General,
+                "logs",
+                unbounded,
+                "Docker keeps 30 MB of logs",
+                "To keep more, configure logging",
+            );
         }
         if !self.has_level_4 {
             all.add(
                 Topic::Settings,
                 "networks",
-                "each replica has networks of its own, with other names",
+                "each replica has its own networks, with different names",
                 "Upgrade all nodes first",
             );
         }
-        let hint = "The node applies the restart rules, so after a reboot nothing starts without it";
+        let hint = "The node enforces restart policies, so nothing starts after a reboot unless the node is running";
         all.add(
             Topic::General,
             "inspect",
-            "docker inspect shows the restart policy no, and a mount at /run/postroad",
+            "docker inspect shows the restart policy as no, and a mount at /run/postroad",
             hint,
         );
-        all.add(Topic::General, "labels", "the labels config_files and working_dir are not your files'", "");
+        all.add(Topic::General, "labels", "the config_files and working_dir labels do not refer to your files", "");
     }
 }
 

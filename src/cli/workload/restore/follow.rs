@@ -24,7 +24,7 @@ use crate::cli::{
 
 fn continues(name: &Name, what: &str) -> String {
     format!(
-        "{what}. See how far it is: postroad workload data {name}\nTo give it up: postroad workload restore {name} \
+        "{what}. Check its progress: postroad workload data {name}\nTo cancel it: postroad workload restore {name} \
          --cancel"
     )
 }
@@ -48,9 +48,9 @@ pub(super) fn follow(
         Progress::Continues(view) => {
             let under_way = view.workload.status.as_ref().and_then(|status| status.restore.as_ref());
             let human = if under_way.is_some() {
-                continues(name, "The command was interrupted, and the restore continues")
+                continues(name, "The command was interrupted, but the restore continues")
             } else {
-                format!("The command was interrupted. See what happens: postroad workload data {name}")
+                format!("The command was interrupted. Check the current state: postroad workload data {name}")
             };
             interrupt.prepare(Outcome::Interrupted.mark(Output { human: format!("\n{human}"), ..view.answer.clone() }));
             if let Some(step) = step(&view.workload, id)
@@ -83,10 +83,10 @@ fn conclude(context: &Context, followed: Followed, before: &WorkloadStatus) -> R
     let (Some(ended), Some(status)) = (ended, &view.workload.status) else {
         let human = match outcome {
             Outcome::Superseded => {
-                format!("Another restore has ended since. See what it did: postroad workload data {name}")
+                format!("Another restore finished in the meantime. Check its result: postroad workload data {name}")
             }
-            Outcome::Unknown => continues(name, "The node no longer answers, so the result is unknown"),
-            _ => continues(name, "The command has stopped waiting, and the restore has not ended yet"),
+            Outcome::Unknown => continues(name, "The result is unknown, because the node stopped responding"),
+            _ => continues(name, "The command timed out, and the restore has not finished yet"),
         };
         return Ok(outcome.mark(Output { human, ..view.answer }));
     };
@@ -107,7 +107,7 @@ fn conclude(context: &Context, followed: Followed, before: &WorkloadStatus) -> R
         Output { human: text::state(&view.workload), ..view.answer.clone() }
     };
     lines.push(output.human.clone());
-    lines.extend(gap.map(|gap| format!("It was down for at most {:.1} s", gap.as_secs_f64())));
+    lines.extend(gap.map(|gap| format!("Downtime was at most {:.1} s", gap.as_secs_f64())));
     lines.extend(aftermath(status, &ended));
     output.human = lines.join("\n");
     output.data["down_ms"] = json!(gap.map(|gap| gap.as_millis() as u64));
@@ -120,7 +120,7 @@ fn conclude(context: &Context, followed: Followed, before: &WorkloadStatus) -> R
 fn advice_on_images(name: &Name, target: Option<u32>) -> String {
     match target {
         Some(revision) => {
-            format!("Return to the revision that belongs to this data: postroad workload rollback {name} {revision}")
+            format!("Roll back to the revision that wrote this data: postroad workload rollback {name} {revision}")
         }
         None => format!("Deploy it again with --build or --push: postroad workload set {name}"),
     }
@@ -133,21 +133,27 @@ fn aftermath(status: &WorkloadStatus, ended: &RestoreOutcomeStatus) -> Vec<Strin
     let mut lines = Vec::new();
     if ended.failure.is_some() {
         if let Some(directory) = &ended.directory {
-            lines.push(format!("Any files that it has written stay in {directory} on {node}"));
+            lines.push(format!("Any files that were already written remain in {directory} on {node}"));
         } else if ended.was_writing {
-            lines.push(format!("{node} returns to the files from before. See more: postroad workload data {name}"));
+            lines
+                .push(format!("{node} is reverting to the previous files. For details: postroad workload data {name}"));
         } else if !ended.has_only_images {
-            lines.push("Its data was not touched".to_owned());
+            lines.push("Its data was not modified".to_owned());
         }
         return lines;
     }
     if !ended.untouched.is_empty() {
         let what = if ended.directory.is_some() { "nothing was written for" } else { "these were left untouched:" };
-        lines.push(format!("That moment lacks a part of the data, so {what} {}", ended.untouched.join(", ")));
+        lines.push(format!(
+            "The restore point does not contain all of the data, so {what} {}",
+            ended.untouched.join(", ")
+        ));
     }
     if ended.was_writing && RestorePoints::of_copies(status).choose(&Selector::Undo).is_ok() {
         lines.push(format!("To undo: postroad workload restore {name} --undo"));
-        lines.push(format!("The replaced files take room on {node} until: postroad workload data {name} --release"));
+        lines.push(format!(
+            "The replaced files still use disk space on {node}. To delete them: postroad workload data {name} --release"
+        ));
     }
     lines
 }
@@ -155,7 +161,7 @@ fn aftermath(status: &WorkloadStatus, ended: &RestoreOutcomeStatus) -> Vec<Strin
 pub(super) fn cancel(context: &Context, name: &Name) -> Result<Output, Failure> {
     let (before, answer) = present::workload(&context.client()?, name)?;
     let Some(restore) = before.status.and_then(|status| status.restore) else {
-        return Ok(Outcome::Done.mark(Output { human: format!("no restore of {name} is under way"), ..answer }));
+        return Ok(Outcome::Done.mark(Output { human: format!("no restore of {name} is in progress"), ..answer }));
     };
     let (accepted, mut output) = context.call(endpoint::WORKLOAD_RESTORE.with(name, &WorkloadRestoreOrder::Cancel))?;
     let starts_again = accepted.status.as_ref().is_some_and(|status| {
@@ -172,7 +178,7 @@ pub(super) fn cancel(context: &Context, name: &Name) -> Result<Output, Failure> 
     let status = after.status.as_ref();
     let ended = status.and_then(|status| status.last_restore.as_deref()).filter(|last| last.id == restore.id);
     let (Some(status), Some(ended)) = (status, ended) else {
-        let human = format!("the restore is given up. See what happens: postroad workload data {name}");
+        let human = format!("the restore was cancelled. Check the current state: postroad workload data {name}");
         return Ok(Outcome::Done.mark(Output { human, ..output }));
     };
     let mut lines = vec![format!("workload {name}: {}", ended.summary())];
@@ -195,12 +201,12 @@ mod tests {
             (
                 json!({ "was_writing": true }),
                 &replaced,
-                &["shop --undo", "on a until: postroad workload data shop"][..],
+                &["shop --undo", "on a. To delete them: postroad workload data shop"][..],
             ),
             (json!({ "was_writing": true, "untouched": ["/srv/b"] }), &json!([]), &["left untouched: /srv/b"]),
             (json!({ "directory": "/srv/restored" }), &replaced, &[]),
-            (json!({ "failure": "x" }), &replaced, &["was not touched"]),
-            (json!({ "failure": "x", "was_writing": true }), &replaced, &["a returns to the files from before"]),
+            (json!({ "failure": "x" }), &replaced, &["was not modified"]),
+            (json!({ "failure": "x", "was_writing": true }), &replaced, &["a is reverting to the previous files"]),
         ] {
             let status = json!({
                 "name": "shop", "state": "running", "copies": [], "wanted": 1, "failover": "calm", "candidates": [],

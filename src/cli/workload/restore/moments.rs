@@ -28,7 +28,7 @@ pub(super) fn add_backups(points: &mut RestorePoints<'_>, client: &Client, host:
         return;
     }
     if status.silent_hosts.iter().any(|silent| silent == host) {
-        points.backups_failure = Some(format!("{host}, which would list them, does not answer"));
+        points.backups_failure = Some(format!("{host}, which lists them, is unreachable"));
         return;
     }
     match restore::backups(client, &status.name, host) {
@@ -43,13 +43,13 @@ pub(super) fn warnings(points: &RestorePoints<'_>) -> Vec<String> {
     let mut warnings = Vec::new();
     if status.has_data {
         for node in &status.silent_hosts {
-            warnings.push(format!("{node} does not answer, so any copies there are left out"));
+            warnings.push(format!("copies on {node} are not listed, because it is unreachable"));
         }
     }
     if let Some(failure) = &points.backups_failure {
         let has_recorded = points.all.iter().any(|point| point.snapshot.is_some());
-        let effect = if has_recorded { "so only the last recorded ones are shown" } else { "and are left out" };
-        warnings.push(format!("the backups could not be listed, {effect}: {failure}"));
+        let effect = if has_recorded { "so only the last recorded backups are shown" } else { "so none are shown" };
+        warnings.push(format!("could not list the backups, {effect}: {failure}"));
     }
     if let Some(damage) = status.backup.as_ref().and_then(|backup| backup.damage.as_ref()) {
         warnings.push(damage.summary(status.name.as_str()));
@@ -62,7 +62,7 @@ pub(super) fn list(points: &RestorePoints<'_>, style: Style) -> String {
     let name = &status.name;
     let mut lines = Vec::new();
     if points.all.is_empty() {
-        lines.push(format!("no copy and no backup of {name} can be restored now"));
+        lines.push(format!("{name} currently has no copy or backup to restore"));
     } else {
         let mut table = Table::new(["id", "taken", ">age", "what", ">revision", "size"]);
         for point in &points.all {
@@ -70,20 +70,24 @@ pub(super) fn list(points: &RestorePoints<'_>, style: Style) -> String {
             table.row([point.id.clone(), date(point.taken), point.age(), point.summary(), revision, size(point)]);
         }
         lines.push(table.render_whole(style).trim_end().to_owned());
-        let what = if status.has_data { "return to one" } else { "load the images of one, which is all they hold" };
+        let what = if status.has_data {
+            "restore one"
+        } else {
+            "load the images from one (these backups contain only images)"
+        };
         lines.push(format!("To {what}: postroad workload restore {name} --at ID"));
     }
     if points.all.is_empty() && status.backup.is_some() && points.backups_failure.is_none() {
-        lines.push(format!("To make a backup now: postroad backups run {name}"));
+        lines.push(format!("To create a backup now: postroad backups run {name}"));
     }
     if let Some(restore) = &status.restore {
-        lines.push(format!("Now {}", restore.summary()));
+        lines.push(format!("In progress: {}", restore.summary()));
     }
     if status.has_data && status.data.is_none() {
-        lines.push(format!("A standby would keep earlier copies: postroad workload set {name} --on NODE"));
+        lines.push(format!("To keep earlier copies, add a standby: postroad workload set {name} --on NODE"));
     }
     if status.backup.is_none() {
-        lines.push("Backups are off. To turn them on: postroad backups set LOCATION --key-file FILE".to_owned());
+        lines.push("Backups are disabled. To enable them: postroad backups set LOCATION --key-file FILE".to_owned());
     }
     lines.join("\n")
 }
@@ -93,30 +97,34 @@ pub(super) fn choose<'a>(points: &'a RestorePoints<'_>, selector: &Selector) -> 
     points.choose(selector).map_err(|no_match| match (no_match, selector) {
         (NoMatch::UnknownId, Selector::Id(id)) => not_found(points, &format!("{name} has no restore point {id}")),
         (NoMatch::Empty | NoMatch::UnknownId, _) => {
-            not_found(points, &format!("no copy and no backup of {name} can be restored now"))
+            not_found(points, &format!("{name} currently has no copy or backup to restore"))
         }
         (NoMatch::NothingToUndo, _) if !points.status.has_data => {
-            not_found(points, &format!("{name} has no data, so its restores replace nothing"))
+            not_found(points, &format!("there is nothing to undo, because {name} has no data for a restore to replace"))
         }
-        (NoMatch::NothingToUndo, _) => {
-            not_found(points, &format!("no copy of {name} has the files that its last restore replaced"))
-        }
+        (NoMatch::NothingToUndo, _) => not_found(
+            points,
+            &format!(
+                "there is nothing to undo, because no copy of {name} has the files that its last restore replaced"
+            ),
+        ),
         (NoMatch::TooEarly { oldest }, _) => {
             let message = format!(
-                "no restore point of {name} is that old; the oldest is the {} of {}, {} ago",
+                "{name} has no restore point that old. The oldest is the {} from {}, {} ago",
                 oldest.summary(),
                 date(oldest.taken),
                 oldest.age()
             );
             not_found(points, &message)
-                .hint(format!("To return to that: postroad workload restore {name} --at {}", oldest.id))
+                .hint(format!("To restore it: postroad workload restore {name} --at {}", oldest.id))
         }
         (NoMatch::BackupMayBeCloser { copy }, _) => {
             let failure = points.backups_failure.as_deref().unwrap_or_default();
-            let message =
-                format!("a backup may be closer to that time than any copy, and none could be listed: {failure}");
+            let message = format!(
+                "a backup may be closer to that time than any copy, but the backups could not be listed: {failure}"
+            );
             let hint = format!(
-                "Fix that, or use the {}, which is {} old: postroad workload restore {name} --at {}",
+                "Fix the cause, or use the {}, which is {} old: postroad workload restore {name} --at {}",
                 copy.summary(),
                 copy.age(),
                 copy.id
@@ -195,7 +203,7 @@ mod tests {
             assert_eq!(chosen(&moments, &when), expected, "{when:?}");
         }
         let failure = choose(&moments, &at(0)).unwrap_err();
-        assert!(failure.message.contains("the oldest is the backup of 1970-01-01 00:00:10 UTC"), "{failure}");
+        assert!(failure.message.contains("The oldest is the backup from 1970-01-01 00:00:10 UTC"), "{failure}");
         assert!(failure.hint.unwrap().ends_with("postroad workload restore shop --at cccccccc"));
     }
 
@@ -245,6 +253,11 @@ mod tests {
         let moments = RestorePoints::of_copies(&status);
         let text = list(&moments, Style::default());
         assert!(text.contains("workload set shop --on NODE") && text.contains("backups set LOCATION"), "{text}");
-        assert!(choose(&moments, &Selector::Latest).unwrap_err().message.contains("b does not answer"));
+        assert!(
+            choose(&moments, &Selector::Latest)
+                .unwrap_err()
+                .message
+                .contains("on b are not listed, because it is unreachable")
+        );
     }
 }

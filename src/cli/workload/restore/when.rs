@@ -26,15 +26,15 @@ pub(super) fn parse(text: &str, now: WallTime) -> Result<Selector, Failure> {
     let shown = cleaned(text, 64);
     // Try the formats of 0.4.0 first, so that they keep their meaning.
     let Some(time) = parse_since(&written, now).ok().or_else(|| spellings::parse(text, now)) else {
-        return Err(Failure::usage(format!("{shown:?} is no time, and no id of a moment")).hint(
-                "Write it as latest, \"1 hour ago\", 90m, 9:47, \"2026-03-01 10:00\" or 2026-03-01T10:00+01:00. A time is in \
-                 UTC unless it has a numeric offset",
-            ));
+        return Err(Failure::usage(format!("{shown:?} is not a valid time or restore point ID")).hint(
+            "Use a value such as latest, \"1 hour ago\", 90m, 9:47, \"2026-03-01 10:00\" or 2026-03-01T10:00+01:00. \
+             Times are in UTC unless they have a numeric offset",
+        ));
     };
     // A future time would select the latest restore point, which is wrong for a user who entered a local time.
     if time > now.after(AHEAD_MAX) {
-        return Err(Failure::usage(format!("{shown:?} is in the future, since it is {} now", date(now)))
-            .hint("A time is in UTC unless it has an offset, as in 2026-03-01T10:00+01:00"));
+        return Err(Failure::usage(format!("{shown:?} is in the future: the current time is {}", date(now)))
+            .hint("Times are in UTC unless they have an offset, such as 2026-03-01T10:00+01:00"));
     }
     Ok(Selector::At(time))
 }
@@ -90,7 +90,7 @@ fn to_short_age(text: &str) -> String {
 /// Formats a date and time in UTC. Rounds up to a second, so that passing the text to `--at` finds the restore point.
 pub(super) fn date(time: WallTime) -> String {
     let seconds = i64::try_from(time.0.div_ceil(1_000)).unwrap_or(i64::MAX);
-    let Ok(time) = OffsetDateTime::from_unix_timestamp(seconds) else { return "an impossible time".to_owned() };
+    let Ok(time) = OffsetDateTime::from_unix_timestamp(seconds) else { return "an invalid time".to_owned() };
     format!("{} {:02}:{:02}:{:02} UTC", time.date(), time.hour(), time.minute(), time.second())
 }
 
@@ -141,7 +141,7 @@ mod tests {
     #[test]
     fn what_could_mean_another_time_is_refused() {
         for wrong in ["", "5", "ago", "1 30 minutes", "in 1 hour", "1.5 hours ago", "1 month ago", "1970-13-01"] {
-            assert!(parse(wrong, NOW).unwrap_err().message.contains("is no time"), "{wrong}");
+            assert!(parse(wrong, NOW).unwrap_err().message.contains("is not a valid time"), "{wrong}");
         }
         assert!(parse("1970-01-31 02:00", NOW).unwrap_err().message.contains("in the future"));
         assert!(parse("10:00", NOW).unwrap_err().message.contains("in the future"));
@@ -153,6 +153,6 @@ mod tests {
         let shown = date(WallTime(DAY + 400));
         assert_eq!(shown, "1970-01-02 00:00:01 UTC");
         assert_eq!(parse(&shown, NOW), Ok(Selector::At(WallTime(DAY + 1_000))));
-        assert_eq!(date(WallTime(u64::MAX)), "an impossible time");
+        assert_eq!(date(WallTime(u64::MAX)), "an invalid time");
     }
 }

@@ -46,7 +46,7 @@ fn describe_replica(replica: &ReplicaStatus, verbose: bool, style: Style) -> Str
         parts.push(format!("its latest health check failed: {why}"));
     }
     if replica.is_check_redirected {
-        parts.push(style.warning("its health check passes only by a redirect"));
+        parts.push(style.warning("its health check only passes because of a redirect"));
     }
     if replica.is_old {
         parts.push("it still runs the workload's previous definition".to_owned());
@@ -60,7 +60,7 @@ fn describe_replica(replica: &ReplicaStatus, verbose: bool, style: Style) -> Str
 fn usage(usage: &ReplicaUsage) -> Option<String> {
     let memory = usage.memory_bytes.map(|memory| format!("{} of memory", bytes(memory)));
     let cpu = usage.cpu_percent.map(|percent| format!("{percent} % of a core"));
-    let starts = (usage.starts > 1).then(|| format!("started {} times there", usage.starts));
+    let starts = (usage.starts > 1).then(|| format!("started {} times on that node", usage.starts));
     let parts: Vec<String> = [memory, cpu, starts].into_iter().flatten().collect();
     (!parts.is_empty()).then(|| parts.join(", "))
 }
@@ -83,7 +83,7 @@ fn describe_nodes(status: &WorkloadStatus, style: Style, line: &mut impl FnMut(&
         line("unreached", format!("{node}: {why}"));
     }
     for candidate in &status.candidates {
-        let obstacle = candidate.obstacle.as_deref().unwrap_or("may run it");
+        let obstacle = candidate.obstacle.as_deref().unwrap_or("can run it");
         let failed = match &candidate.failure {
             Some((at, why)) => format!("; {}: {why}", relative_time(*at, now())),
             None => String::new(),

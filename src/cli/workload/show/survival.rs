@@ -40,7 +40,7 @@ fn describe_without_verdict(
         line("spares", without_control);
     }
     for (node, left) in &status.single_points {
-        line("failover", style.warning(format!("none from {node}: without its host, {left}")));
+        line("failover", style.warning(format!("none from {node}: if its host fails, {left}")));
     }
 }
 
@@ -51,17 +51,19 @@ fn failover(spec: &WorkloadSpec, status: &WorkloadStatus, style: Style) -> Optio
     }
     if status.data.is_some() {
         let name = &status.name;
-        return Some(format!("none, it waits for the owner of its data or a promotion: postroad workload data {name}"));
+        return Some(format!(
+            "none: it waits for the owner of its data or for a promotion. For details: postroad workload data {name}"
+        ));
     }
     match (&status.next, status.state) {
         // The lines about single points of failure explain this case.
         (Some(_), _) if status.lacks_majority_for_takeover() => None,
         (Some(next), WorkloadState::Running | WorkloadState::Degraded) if !status.needs_lease() => {
             let after = spec.policy.replace_after_seconds;
-            Some(format!("{next} gets the replica of a node that is unreachable for {after} s"))
+            Some(format!("a replica is replaced on {next} after its node has been unreachable for {after} s"))
         }
         (None, WorkloadState::Running | WorkloadState::Degraded) if !status.needs_lease() => {
-            Some("no other node could run a further replica now".to_owned())
+            Some("no other node can currently run another replica".to_owned())
         }
         (Some(next), WorkloadState::Running) => {
             let after = match status.failover {
@@ -69,9 +71,9 @@ fn failover(spec: &WorkloadSpec, status: &WorkloadStatus, style: Style) -> Optio
                 FailoverSpeed::Normal => 15,
                 FailoverSpeed::Slow => 40,
             };
-            Some(format!("{next} takes over about {after} s after its node dies"))
+            Some(format!("{next} takes over about {after} s after its node fails"))
         }
-        (None, WorkloadState::Running) => Some(style.warning("no other node could take it over now")),
+        (None, WorkloadState::Running) => Some(style.warning("no other node can currently take over")),
         _ => None,
     }
 }

@@ -64,11 +64,15 @@ pub(in crate::cli) fn list(
             records.push(DnsRecord { name: name.to_owned(), node: node.to_owned(), ip, line });
         };
         if found.lacks_ipv4 {
-            let doubt = if found.ips.is_empty() { "" } else { ", if it has one of IPv4" };
+            let doubt = if found.ips.is_empty() { "" } else { ", if it has an IPv4 address" };
             add(None, format!("  {name}  A  the public address of {node}{doubt}"));
         }
         for &ip in &found.ips {
-            let note = if is_private(ip) { "; a private address, so use its public one if it has one" } else { "" };
+            let note = if is_private(ip) {
+                "; this address is private, so use the host's public address if it has one"
+            } else {
+                ""
+            };
             add(Some(ip), format!("  {name}  {}  {ip}  ({node}{note})", record_type(ip)));
         }
     }
