@@ -146,7 +146,7 @@ impl<R> Field<R> {
 /// Returns a message that identifies the flag with the first invalid value.
 pub fn apply<R>(fields: &[Field<R>], given: &Given, resource: &mut R) -> Result<(), String> {
     set_given(fields, given, resource)
-        .map_err(|Invalid { flag, reason }| format!("the value of --{flag} is invalid: {reason}"))
+        .map_err(|Invalid { flag, reason }| format!("invalid value for --{flag}: {reason}"))
 }
 
 /// A value that its option rejected.

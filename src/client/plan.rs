@@ -119,7 +119,7 @@ pub fn plan(wanted: Wanted<'_>, present: &Present) -> Result<Vec<Step>, Failure>
         }
         Wanted::Balancer(name, given) if given.is_empty() => {
             let hint = format!("Use {}", balancer::all_flags());
-            return Err(Failure::usage(format!("there is nothing to change in {name}")).hint(hint));
+            return Err(Failure::usage(format!("no changes were specified for {name}")).hint(hint));
         }
         Wanted::Balancer(name, given) => Step::ChangeBalancer { name: name.clone(), change: balancer::read(given)? },
         Wanted::NoBalancer(name) => Step::RemoveBalancer(name.clone()),

@@ -68,10 +68,10 @@ pub fn databases(balancer: &BalancerSet) -> Vec<String> {
 }
 
 fn add_database(balancer: &mut BalancerSet, text: &str) -> Result<(), String> {
-    let (id, address) = text.split_once('=').ok_or("write it as ID=HOST:PORT, such as db-1=10.0.0.1:5432")?;
+    let (id, address) = text.split_once('=').ok_or("expected ID=HOST:PORT, such as db-1=10.0.0.1:5432")?;
     check_node_id(id).map_err(|wrong| format!("{id:?} {wrong}"))?;
     match balancer.to.insert(id.to_owned(), address.to_owned()) {
-        Some(_) => Err(format!("--to names {id} twice")),
+        Some(_) => Err(format!("--to lists {id} twice")),
         None => Ok(()),
     }
 }

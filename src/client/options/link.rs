@@ -66,7 +66,7 @@ pub const FIELDS: &[Field<LinkOptions>] = &[
         check: Some(|text| end(text).map(drop)),
     })
     .show(Show::Values("to"))
-    .effect(|name, old, new| format!("link {name} now leads to {new}; connections to {old} are closed")),
+    .effect(|name, old, new| format!("link {name} now points to {new}; connections to {old} are closed")),
     Field::<LinkOptions>::new(
         "spread",
         "RELAYS",
@@ -88,7 +88,7 @@ pub const FIELDS: &[Field<LinkOptions>] = &[
     })
     .show(Show::Lines(|link| {
         let relays = plural(link.rest.spread.unwrap_or(SPREAD_DEFAULT).into(), "relay");
-        vec![("spread", format!("{relays} of new connections"))]
+        vec![("spread", format!("new connections use {relays}"))]
     }))
     .effect(|name, _, new| {
         let relays = if new == "1" { "relay" } else { "relays" };
@@ -111,12 +111,12 @@ pub const FIELDS: &[Field<LinkOptions>] = &[
     .default("off")
     .adding(Adding::Never)
     .show(Show::Lines(|link| {
-        let sentence = "It is reserved, so an overloaded relay refuses it last.";
+        let sentence = "It is reserved, so an overloaded relay rejects its connections last.";
         if link.is_reserved() { vec![("", sentence.to_owned())] } else { Vec::new() }
     }))
     .effect(|name, _, new| {
-        let when = if new == "on" { "last" } else { "like any other" };
-        format!("an overloaded relay refuses link {name} {when}")
+        let when = if new == "on" { "last" } else { "like those of any other link" };
+        format!("an overloaded relay rejects connections of link {name} {when}")
     }),
 ];
 
@@ -129,7 +129,7 @@ pub struct End {
 
 /// Parses an [`End`].
 pub fn end(text: &str) -> Result<End, String> {
-    let (node, address) = text.split_once('=').ok_or("write it as NODE=ADDRESS:PORT, such as web-1=127.0.0.1:5432")?;
+    let (node, address) = text.split_once('=').ok_or("expected NODE=ADDRESS:PORT, such as web-1=127.0.0.1:5432")?;
     check_name(node)?;
     if !has_host_and_port(address) {
         return Err(format!("{address:?} is not an address with a port, such as 127.0.0.1:5432"));
@@ -183,7 +183,9 @@ impl LinkOptions {
     /// The request that adds a link with these options.
     pub fn into_new(self, name: &Name) -> Result<LinkAdd, Failure> {
         let LinkSet { from, to: Some(to), address: Some(address), spread, .. } = self.into_change() else {
-            return Err(Failure::usage(format!("link {name} has no target")).hint("Name it: --to NODE=HOST:PORT"));
+            return Err(
+                Failure::usage(format!("link {name} has no target")).hint("Specify one with --to NODE=HOST:PORT")
+            );
         };
         Ok(LinkAdd { name: name.to_string(), from, to, address, spread })
     }
@@ -236,7 +238,8 @@ fn add_listener(link: &mut LinkOptions, text: &str) -> Result<(), String> {
         }
         Some(_) => {
             return Err(format!(
-                "--from names {} twice, but a node can have only one address for a link, unless all are URLs",
+                "--from lists {} twice, but a node can have only one address per link, unless all of its addresses are \
+                 URLs",
                 end.node
             ));
         }
@@ -376,9 +379,9 @@ mod tests {
             ("b will listen on b:1 for link db;", " --no-from b"),
             ("c will listen on c:2 for link db;", " --from c=c:1"),
             ("a is no longer a consumer of link db,", " --from a=a:1"),
-            ("link db now leads to db-1=db:2; connections to db-1=db:1 are closed", " --to db-1=db:1"),
+            ("link db now points to db-1=db:2; connections to db-1=db:1 are closed", " --to db-1=db:1"),
             ("new connections of link db are spread over 1 relay,", " --spread 2"),
-            ("an overloaded relay refuses link db last", " --reserved off"),
+            ("an overloaded relay rejects connections of link db last", " --reserved off"),
         ];
         let found = changes(&before, &after);
         assert_eq!(found.len(), expected.len(), "{found:?}");
@@ -388,7 +391,7 @@ mod tests {
         }
         let back = changes(&after, &before);
         assert!(back[4].effect.contains("over 2 relays,") && back[4].undo.text() == "1", "{back:?}");
-        assert!(back[5].effect.ends_with("like any other") && back[5].undo.text() == "on", "{back:?}");
+        assert!(back[5].effect.ends_with("like those of any other link") && back[5].undo.text() == "on", "{back:?}");
         assert_eq!(changes(&before, &before), []);
     }
 

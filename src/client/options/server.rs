@@ -62,7 +62,7 @@ pub const FIELDS: [Field<ServerSpec>; 15] = [
         key: |route| route,
         remove: |server, route| {
             let was_served = server.routes.remove(&parse_name(route)?);
-            if was_served { Ok(()) } else { Err(format!("does not serve the route {route}")) }
+            if was_served { Ok(()) } else { Err(format!("is not in route {route}")) }
         },
     })
     .show(Show::Lines(|server| Vec::from_iter((!server.routes.is_empty()).then(|| ("routes", routes(server)))))),
@@ -212,7 +212,7 @@ fn set_label(value: &mut Option<Name>, text: &str) -> Result<(), String> {
 
 fn set_protocol(server: &mut ServerSpec, word: &str) -> Result<(), String> {
     let protocol = Protocol::ALL.into_iter().find(|known| known.as_str() == word);
-    server.probe.protocol = protocol.ok_or_else(|| format!("a protocol is one of {}", PROTOCOLS.join(", ")))?;
+    server.probe.protocol = protocol.ok_or_else(|| format!("the protocol must be one of {}", PROTOCOLS.join(", ")))?;
     Ok(())
 }
 
@@ -220,7 +220,7 @@ fn set_status(server: &mut ServerSpec, text: &str) -> Result<(), String> {
     server.probe.status = match text.trim().parse() {
         Ok(status @ 100..=599) => Some(status),
         _ if text.is_empty() => None,
-        _ => return Err("an HTTP status is a number from 100 to 599".to_owned()),
+        _ => return Err("the HTTP status must be a number from 100 to 599".to_owned()),
     };
     Ok(())
 }
@@ -232,7 +232,7 @@ fn parse_name(text: &str) -> Result<Name, String> {
 fn host_name(text: &str) -> Result<&str, String> {
     let name = trim_pasted(text);
     if name.contains(|letter: char| letter == '/' || letter.is_whitespace()) {
-        return Err("it must be only a host name, such as web.example.com".to_owned());
+        return Err("expected only a host name, such as web.example.com".to_owned());
     }
     Ok(name)
 }
@@ -256,7 +256,7 @@ fn probe_line(server: &ServerSpec) -> Vec<Line> {
         probe.name.as_ref().map(|name| format!("as {name}")),
         probe.alpn.as_ref().map(|protocol| format!("for {protocol}")),
         probe.path.clone(),
-        probe.status.map(|status| format!("answers {status}")),
+        probe.status.map(|status| format!("expects status {status}")),
         probe.text.as_ref().map(|text| format!("contains {text:?}")),
     ];
     vec![("probe", parts.into_iter().flatten().collect::<Vec<_>>().join(", "))]

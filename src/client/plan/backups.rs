@@ -51,7 +51,7 @@ pub fn compare_with_repositories(client: &Client, page: &mut BackupPage) -> Resu
         let Some(backup) = backup else { continue };
         match result.and_then(|output| read::<Vec<ListedBackup>>(&output)) {
             Ok(listed) if replace_missing_last(backup, &listed, page.now) => warnings.push(format!(
-                "the last backup of {subject} is no longer in its repository. Make a new one: postroad backups \
+                "the last backup of {subject} is no longer in its repository. Create a new one: postroad backups \
                  run{argument}"
             )),
             Ok(_) => {}

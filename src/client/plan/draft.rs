@@ -90,8 +90,8 @@ impl Draft {
         let spec = flags.new_spec(flags.new_kind())?;
         if spec.containers.is_none() && !flags.has("run") {
             return Err(Failure::usage(format!("{name} has no program to run")).hint(format!(
-                "Name the program: postroad workload add {name} --run \"/srv/{name} --port 8080\"; or its \
-                 containers, with --image or --compose"
+                "Use --image or --compose for containers, or specify a program: postroad workload add {name} --run \
+                 \"/srv/{name} --port 8080\""
             )));
         }
         flags.check(name, &spec)?;
@@ -117,8 +117,8 @@ impl Draft {
     pub fn warn_of_default_mode(&mut self, flags: &Flags) {
         match self.spec.policy.mode() {
             Mode::Available if !flags.has("mode") => self.warnings.push(
-                "a deployment is in available mode, so two replicas may run at once; --mode strict rules that out, at \
-                 the cost of a short gap in each update"
+                "two replicas may run at the same time, because a deployment defaults to available mode. --mode strict \
+                 prevents this, at the cost of brief downtime during each update"
                     .to_owned(),
             ),
             Mode::Available | Mode::Strict | Mode::Replicated => {}

@@ -18,10 +18,10 @@ pub(super) fn of_rollout(before: &Workload, new: &WorkloadSpec, has_free_node: b
     let mut lines = vec![if before.rollouts.is_empty() {
         "its replicas restart".to_owned()
     } else {
-        "a rollout begins: its replicas are replaced, and a revision that fails is rolled back".to_owned()
+        "a rollout starts: its replicas are replaced, and the revision is rolled back if it fails".to_owned()
     }];
     if new.policy.mode().needs_lease() {
-        lines.push("it is down between the stop of the old replica and the start of the new one".to_owned());
+        lines.push("it is down from when the old replica stops until the new one starts".to_owned());
     }
     lines
 }
@@ -36,13 +36,13 @@ pub(super) fn of_placement(old: &WorkloadSpec, new: &WorkloadSpec, status: &Work
     let mut lines = Vec::new();
     if !leaving.is_empty() {
         let has_gap = new.policy.mode().needs_lease() && staying.is_empty();
-        let gap = if has_gap { ", and is down between its stop and its start" } else { "" };
+        let gap = if has_gap { ", and is down until it starts on the new node" } else { "" };
         lines.push(format!("it moves off {}{gap}", leaving.join(", ")));
     } else if let Some(seconds) = new.policy.failback_delay_seconds
         && let Some(first) = new.on.first()
         && !staying.contains(&first.as_str())
     {
-        lines.push(format!("it moves to {first} once that has been healthy for {seconds} s"));
+        lines.push(format!("it moves to {first} once that node has been healthy for {seconds} s"));
     }
     if wanted != present {
         let verb = if wanted > present { "starts" } else { "stops" };
@@ -65,9 +65,9 @@ mod tests {
         for (running, on, policy, expected) in [
             ("a", "b a", Policy::STRICT, ""),
             ("a", "", Policy::AVAILABLE, ""),
-            ("a", "b", Policy::STRICT, "it moves off a, and is down between its stop and its start"),
+            ("a", "b", Policy::STRICT, "it moves off a, and is down until it starts on the new node"),
             ("a", "b", Policy::AVAILABLE, "it moves off a"),
-            ("a", "b a", failback, "it moves to b once that has been healthy for 60 s"),
+            ("a", "b a", failback, "it moves to b once that node has been healthy for 60 s"),
             ("a", "", replicas(3), "it starts 2 replicas"),
             ("a b", "b", Policy::STRICT, "it moves off a; it stops 1 replica"),
             ("a b", "b c", replicas(2), "it moves off a"),

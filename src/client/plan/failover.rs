@@ -40,7 +40,7 @@ pub fn survivor<'a>(workload: &'a Workload, on: Option<&'a str>) -> Result<Survi
                 format!("the data of {name} is on {owner}, not on {node}"),
             )
             .hint(format!(
-                "Move it there first: postroad workload move {name} {node}; or keep it where it is: --on {owner}"
+                "To leave it there, use --on {owner}. Otherwise, move it first: postroad workload move {name} {node}"
             )));
         }
         return Ok(original
@@ -55,7 +55,7 @@ pub fn survivor<'a>(workload: &'a Workload, on: Option<&'a str>) -> Result<Survi
     let preferred = workload.spec.on.iter().map(String::as_str).find(|node| running.contains(node));
     let Some(node) = on.or(home).or(preferred).or(running.first().copied()) else {
         return Err(Failure::usage(format!("{name} is not running, so there is no node to keep it on"))
-            .hint(format!("Name the node: postroad workload disable {name} --on NODE")));
+            .hint(format!("Specify the node: postroad workload disable {name} --on NODE")));
     };
     if let Some(original) = original.filter(|original| original.node == node) {
         return Ok(Survivor::Original(original));
@@ -65,7 +65,7 @@ pub fn survivor<'a>(workload: &'a Workload, on: Option<&'a str>) -> Result<Survi
         let obstacle = known.map_or(Some("that node is not on the workload's list"), |known| known.obstacle.as_deref());
         if let Some(obstacle) = obstacle {
             return Err(Failure::refused("AVAILABILITY_NODE_UNFIT", format!("{node} cannot run {name}: {obstacle}"))
-                .hint(format!("See which nodes can: postroad workload show {name}")));
+                .hint(format!("To see which nodes can run it: postroad workload show {name}")));
         }
     }
     Ok(Survivor::Replica(node))

@@ -91,7 +91,7 @@ pub(super) fn describe(
     let no_overlap = if services.is_none() {
         Some("the cluster is below format level 4")
     } else if ends_replica(&before.spec, new) {
-        Some("a change of the limits, the tie or a secret of all services restarts the whole project")
+        Some("changing the limits, --tie or a secret shared by all services restarts the whole project")
     } else if hosts.iter().any(|host| runs_on(&host.node) && host.engine.version.starts_with("Podman")) {
         Some("the project runs on Podman")
     } else {
@@ -108,7 +108,7 @@ pub(super) fn describe(
         let names: Vec<String> = with_followers(traits, &gaps, &replaced).into_iter().collect();
         let mut lines = vec![format!("~ it recreates {}", names.join(", "))];
         if let Some(why) = no_overlap.filter(|_| !has_other_replica) {
-            lines.push(format!("! each service that is replaced has a gap, because {why}"));
+            lines.push(format!("! each replaced service has downtime, because {why}"));
         }
         return lines;
     }
@@ -164,16 +164,20 @@ fn lines(
             continue;
         };
         match (replaced.contains(name), gap, followed(name, traits, gaps, replaced, &restarted)) {
-            (true, Some(gap), _) => lines.push(format!("! {name} has a gap, because {gap}")),
+            (true, Some(gap), _) => lines.push(format!("! {name} has downtime, because {gap}")),
             (true, None, _) if moved == Some(name.as_str()) => {
-                lines.push(format!("! {name} has a gap, because its port changes"));
+                lines.push(format!("! {name} has downtime, because its port changes"));
             }
-            (true, None, _) => lines.push(format!("~ {name} has no gap: its new container starts beside the old one")),
-            (false, _, Some(other)) => lines.push(format!("! {name} has a gap, because it restarts with {other}")),
+            (true, None, _) => {
+                lines.push(format!("~ {name} has no downtime: its new container starts alongside the old one"))
+            }
+            (false, _, Some(other)) => lines.push(format!("! {name} has downtime, because it restarts with {other}")),
             (false, _, None) => {
                 let overlaps = |other: &&String| replaced.contains(*other) && gaps.get(*other) == Some(&None);
                 if let Some(other) = traits.follows.iter().find(overlaps) {
-                    lines.push(format!("! {name} restarts with {other}, unless it is nginx or HAProxy, which reload"));
+                    lines.push(format!(
+                        "! {name} restarts with {other}, unless it is nginx or HAProxy, which are reloaded instead"
+                    ));
                 }
             }
         }
@@ -209,14 +213,14 @@ mod tests {
         for (new, redefined, expected) in [
             (&old, "", vec![]),
             (&old, "migrate", vec!["~ migrate runs again"]),
-            (&old, "migrate web", vec!["~ migrate", "! proxy restarts with web, unless", "~ web has no gap"]),
+            (&old, "migrate web", vec!["~ migrate", "! proxy restarts with web, unless", "~ web has no downtime"]),
             (
                 &old,
                 "db",
                 vec![
-                    "! db has a gap, because it has no deploy",
-                    "! worker has a gap, because it restarts with db",
-                    "! zipper has a gap, because it restarts with worker",
+                    "! db has downtime, because it has no deploy",
+                    "! worker has downtime, because it restarts with db",
+                    "! zipper has downtime, because it restarts with worker",
                 ],
             ),
             (&with_variable, "", vec!["! db", "~ migrate", "! proxy", "~ web", "! worker", "! zipper"]),

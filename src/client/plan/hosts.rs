@@ -49,17 +49,16 @@ pub fn by_room(page: &HostPage) -> Vec<&Host> {
 /// and `holders` already have data that the workload would use.
 pub fn only_node(candidates: &[&Host], holders: &[String]) -> Result<Option<(String, String)>, Failure> {
     Ok(match (holders, candidates) {
-        ([holder], _) => Some((holder.clone(), "which has data of it already".to_owned())),
+        ([holder], _) => Some((holder.clone(), "which already has its data".to_owned())),
         ([_, _, ..], _) => {
-            let message = format!("{} each have data that the workload would use", some(holders));
-            return Err(
-                Failure::refused("AVAILABILITY_HAS_MOUNTS", message).hint("Name the node whose data counts: --on NODE")
-            );
+            let message = format!("more than one node has data that the workload would use: {}", some(holders));
+            return Err(Failure::refused("AVAILABILITY_HAS_MOUNTS", message)
+                .hint("Specify the node whose data to use with --on NODE"));
         }
         ([], []) => None,
         ([], [only]) => Some((only.node.clone(), "the only host that can run it".to_owned())),
         ([], [best, ..]) if best.capacity.is_none() => {
-            Some((best.node.clone(), "the first host, as none reports its room".to_owned()))
+            Some((best.node.clone(), "the first host, because no host reports its capacity".to_owned()))
         }
         ([], [best, ..]) => {
             Some((best.node.clone(), format!("which has the most free memory ({})", bytes(free(best).memory_bytes))))
@@ -86,7 +85,8 @@ pub fn spread(
             (Some(ingress), _) if ingress.listeners.is_empty() => {}
             (None, _) if !before.get(node).is_some_and(is_http) => silent.push(node),
             (_, Some(port)) if !is_http(port) => {
-                warnings.push(format!("{node} does not get the URL, since it accepts connections at {port}"));
+                warnings
+                    .push(format!("{node} will not serve the URL, because it already accepts connections at {port}"));
             }
             (_, own) => {
                 let own: Vec<&str> = own.iter().flat_map(|own| own.split_whitespace()).collect();
@@ -97,13 +97,13 @@ pub fn spread(
         }
     }
     if !silent.is_empty() {
-        warnings.push(format!("no answer came from {}; if that is an ingress, give --url again later", some(silent)));
+        warnings.push(format!("{} did not respond. If that is an ingress node, pass --url again later", some(silent)));
     }
     if !is_served && !urls.is_empty() {
         let message = ["no node can accept HTTP requests for the URL".to_owned()].into_iter().chain(warnings);
         return Err(Failure::refused("NO_INGRESS", message.collect::<Vec<_>>().join("; ")).hint(
-            "On each host that is to, set listen = \"0.0.0.0:80\" and listen_tls = \"0.0.0.0:443\" under [http] in its \
-             postroad.toml, and restart the node",
+            "On each host that should accept them, set listen = \"0.0.0.0:80\" and listen_tls = \"0.0.0.0:443\" under \
+             [http] in its postroad.toml, and restart the node",
         ));
     }
     Ok(warnings)
@@ -140,8 +140,8 @@ mod tests {
         let page = page("a b c?");
         for (holders, expected) in [
             (&[][..], "b, which has the most free memory"),
-            (&["a"], "a, which has data"),
-            (&["a", "b"], "a, b each have data"),
+            (&["a"], "a, which already has its data"),
+            (&["a", "b"], "more than one node has data that the workload would use: a, b"),
         ] {
             let holders: Vec<String> = holders.iter().map(ToString::to_string).collect();
             let chosen = only_node(&by_room(&page), &holders).map(Option::unwrap);

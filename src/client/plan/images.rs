@@ -89,8 +89,8 @@ impl Draft {
             self.warnings.extend(project.warnings.iter().map(sentence));
             project.images
         } else if flags.host().is_some() {
-            return Err(Failure::usage("--host says where an image is, and the command names no image")
-                .hint("Add --image or --compose; or choose the nodes that run the workload with --on"));
+            return Err(Failure::usage("--host specifies where an image is, but no image was given")
+                .hint("Add --image or --compose. To choose the nodes that run the workload, use --on"));
         } else {
             if let (Some(service), Some(before)) = (flags.service(), before) {
                 check_service(service, &before.images)?;
@@ -194,7 +194,8 @@ impl Draft {
             return Err(failure);
         }
         self.warnings.push(format!(
-            "{} stays the image that the workload has. To send another from this machine, add --build or --push ({})",
+            "the workload keeps its current image of {}. To upload a new one from this machine, add --build or --push \
+             ({})",
             image.reference, failure.message
         ));
         Ok(image.clone())
@@ -263,8 +264,9 @@ impl Draft {
             && let Some(port) = self.spec.port
             && let Some(service) = service_with_port(definition, port)
         {
-            let message = format!("the project has several services, and --service does not say which has port {port}");
-            let hint = format!("Name the service that lists this port: --service {}", printable(&service));
+            let message =
+                format!("the project has several services, so --service must specify which one listens on port {port}");
+            let hint = format!("Use the service that lists this port: --service {}", printable(&service));
             return Err(Failure::refused("WORKLOAD_INVALID", message).hint(hint));
         }
         containers.uses_host_network = description.on_host_network.contains(&containers.service);
@@ -310,8 +312,8 @@ fn leave_out_unfit(hosts: &mut Hosts, pushed: &[PinnedImage]) -> Result<(), Fail
         let message = format!("{reference} is an image for {}, and cannot run on {nodes} ({other})", image.platform);
         if hosts.usable.is_empty() {
             return Err(Failure::refused("IMAGE_PLATFORM", printable(&message)).hint(printable(&format!(
-                "Build it for the hosts: run this command with --build, and with DOCKER_DEFAULT_PLATFORM={other} \
-                 before it. Docker needs QEMU for that, which Docker Desktop has"
+                "To build it for the hosts, set DOCKER_DEFAULT_PLATFORM={other} and run this command with --build. \
+                 This requires QEMU, which Docker Desktop includes"
             ))));
         }
         hosts.warnings.push(printable(&message).into_owned());
@@ -333,7 +335,7 @@ fn push(
         send(host, image)?;
     }
     let reference = &image.reference;
-    Ok(Some(format!("{} cannot give {reference} to other hosts, so push it again after you add one", first.node)))
+    Ok(Some(format!("{} cannot forward {reference} to other hosts, so push it again after you add a host", first.node)))
 }
 
 /// The project's services that run another version of this image and should be updated to it.
@@ -347,9 +349,9 @@ fn other_versions(
     Some(images.collect_map()).filter(|images| !images.is_empty()).ok_or_else(|| {
         let running = some(present.values().map(|image| &image.reference).collect_set());
         Failure::usage(printable(&format!(
-            "no service of the project runs a version of {reference}; they run {running}"
+            "no service in the project runs a version of {reference}; the project's images are {running}"
         )))
-        .hint("Name one of those with another tag, or change the project with --compose")
+        .hint("Use one of those images with a different tag, or change the project with --compose")
     })
 }
 
@@ -366,14 +368,14 @@ fn follow_pull_policy(
     if is_pulled {
         return match jobs::run(client, node, Task::Storage(StorageTask::Pull { reference: name })) {
             Err(failure) if jobs::is_too_old(&failure) => {
-                Ok(Some(format!("{reference} was not pulled again, in spite of its pull_policy; {}", failure.message)))
+                Ok(Some(format!("{reference} was not pulled again, despite its pull_policy: {}", failure.message)))
             }
             pulled => pulled.map(|()| None),
         };
     }
     jobs::run::<Option<String>>(client, node, Task::FindImage { reference: name })?.map(|_| None).ok_or_else(|| {
-        let message = format!("{node} has no image {reference}, and the project allows no pull");
-        Failure::failed("IMAGE_NOT_PINNED", printable(&message)).hint("Build or load it on a host of the workload")
+        let message = format!("image {reference} is not on {node}, and the project does not allow pulling it");
+        Failure::failed("IMAGE_NOT_PINNED", printable(&message)).hint("Build or load it on one of the workload's hosts")
     })
 }
 
@@ -431,11 +433,11 @@ fn confirm(
     }
     let found = match pin(second) {
         Ok(other) if other.digest == image.digest => return Ok(()),
-        Ok(_) => format!("{} finds other content, or has another kind of image store", second.node),
-        Err(failure) => format!("no second host confirms it; {}", failure.message),
+        Ok(_) => format!("{} found different content, or uses a different type of image store", second.node),
+        Err(failure) => format!("the check on a second host failed: {}", failure.message),
     };
-    let message = format!("only {} says what {} holds, and {found}", first.node, image.reference);
-    Err(Failure::refused("IMAGE_AMBIGUOUS", printable(&message)).hint("Name the node whose word counts: --host NODE"))
+    let message = format!("could not verify what {} reported for {}: {found}", first.node, image.reference);
+    Err(Failure::refused("IMAGE_AMBIGUOUS", printable(&message)).hint("Specify the node to trust with --host NODE"))
 }
 
 /// Fails if the project does not have this service.
@@ -444,10 +446,10 @@ fn check_service<T>(service: &str, services: &BTreeMap<String, T>) -> Result<(),
         return Ok(());
     }
     let names: Vec<&str> = services.keys().map(String::as_str).collect();
-    let message = format!("the project has no service {service:?}; it has {}", names.join(", "));
+    let message = format!("the project has no service {service:?}; its services are {}", names.join(", "));
     let hint = closest_match(service, names).map_or_else(
-        || "Name one of them with --service".to_owned(),
-        |nearest| format!("Name one of them: --service {nearest}"),
+        || "Pass one of them with --service".to_owned(),
+        |nearest| format!("Did you mean --service {nearest}?"),
     );
     Err(Failure::refused("WORKLOAD_INVALID", printable(&message)).hint(printable(&hint).into_owned()))
 }
@@ -460,7 +462,7 @@ pub fn sentence(Obstacle { code, message, hint }: &Obstacle) -> String {
 /// Converts the first obstacle into an error. The error's details list all obstacles.
 pub fn refusal(obstacles: &[Obstacle]) -> Failure {
     let Some((first, others)) = obstacles.split_first() else {
-        return Failure::failed("ANSWER_MALFORMED", "the host has sent neither a definition nor an obstacle")
+        return Failure::failed("ANSWER_MALFORMED", "the host returned neither a container definition nor an error")
             .hint("Check that all nodes run the same release: postroad node list");
     };
     let hints = [printable(&first.hint).into_owned()].into_iter();

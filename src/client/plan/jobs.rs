@@ -46,14 +46,14 @@ impl Hosts {
         let problems: Vec<String> = all.iter().filter_map(problem).collect();
         let usable: Vec<EngineHost> = all.into_iter().filter(|host| host.engine.problem.is_none()).cloned().collect();
         if !usable.is_empty() {
-            let warnings = problems.iter().map(|problem| format!("a host was not asked; {problem}")).collect();
+            let warnings = problems.iter().map(|problem| format!("skipped a host: {problem}")).collect();
             return Ok(Self { usable, warnings });
         }
         if let Some(problem) = problems.first() {
-            return Err(Failure::failed("ENGINE_FAILED", format!("no container engine works; {problem}"))
-                .hint("Mend the engine on that host, and try again"));
+            return Err(Failure::failed("ENGINE_FAILED", format!("no working container engine was found: {problem}"))
+                .hint("Fix the engine on that host, and try again"));
         }
-        let among = if names.is_empty() { "no node".to_owned() } else { format!("no node called {}", some(&names)) };
+        let among = if names.is_empty() { "no node".to_owned() } else { format!("no node named {}", some(&names)) };
         Err(Failure::refused("NO_ENGINE", format!("{among} has a container engine")).hint(
             "On each host, set run = \"on\" and engine = \"/run/docker.sock\" under [workload] in its postroad.toml, \
              and restart the node",
@@ -77,7 +77,9 @@ impl Hosts {
                     self.usable.push(host.clone());
                     answers.push((host, answer));
                 }
-                Err(failure) => self.warnings.push(format!("a host gave no answer; {}", failure.message)),
+                Err(failure) => {
+                    self.warnings.push(format!("skipped a host because the request failed: {}", failure.message))
+                }
             }
         }
         Ok(answers)
@@ -136,7 +138,7 @@ pub(super) fn run_each_within(
 async fn follow_until(client: &Client, node: &str, task: Task, deadline: Instant) -> Answer {
     let left = deadline.saturating_duration_since(Instant::now());
     let answer = timeout(left, follow(client, node, task)).await;
-    (node.to_owned(), answer.unwrap_or_else(|_| Err(Failure::timed_out(format!("{node}: it did not answer in time")))))
+    (node.to_owned(), answer.unwrap_or_else(|_| Err(Failure::timed_out(format!("{node}: the request timed out")))))
 }
 
 /// Starts a job and polls until it is done. The output's data is the job's result.
@@ -149,7 +151,7 @@ async fn follow(client: &Client, node: &str, task: Task) -> Result<Output, Failu
     let mut heard = Instant::now();
     while !job.is_done {
         if Instant::now() > deadline {
-            return Err(at_node(Failure::timed_out("it did not finish in time").hint("Check that node's log")));
+            return Err(at_node(Failure::timed_out("the task timed out").hint("Check that node's log")));
         }
         sleep(ASK_EVERY).await;
         let may_pass =

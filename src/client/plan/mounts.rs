@@ -232,11 +232,11 @@ fn kind(mount: &Mount, declared: Option<MountKind>) -> Result<MountKind, Failure
         None => return Ok(if is_system { MountKind::Host } else { MountKind::Data }),
         Some(kind) if is_stored == (kind == MountKind::Config) => return Ok(kind),
         Some(_) if mount.origin != MountOrigin::Bind => {
-            ("is a volume, and only a bind mount can be config", "Declare it data, scratch or host")
+            ("is a volume, and only a bind mount can be config", "Declare it as data, scratch or host")
         }
         Some(_) => (
-            "becomes or stops being config only together with its files",
-            "Give --compose too. For a single container, give --mount to adopt",
+            "can only be changed to or from config when its files are deployed",
+            "Add --compose. For a single container, pass --mount to adopt",
         ),
     };
     Err(Failure::refused("WORKLOAD_INVALID", printable(&format!("{} {message}", mount.place()))).hint(hint))
@@ -299,13 +299,13 @@ fn source(wanted: &WantedMount, kind: MountKind, known: Known<'_>) -> String {
 fn check(mount: &Mount, mounted: &Mounted) -> Result<(), Failure> {
     let (message, hint) = if !mount.is_valid() {
         (
-            format!("the mount {} has a source or a path that no engine takes", mount.place()),
-            "Use absolute paths in the container, and letters, digits, _, - and . for a volume".to_owned(),
+            format!("the mount {} has an invalid source or path", mount.place()),
+            "Use absolute paths in the container, and only letters, digits, _, - and . in volume names".to_owned(),
         )
     } else if mount.origin == MountOrigin::Anonymous && mounted.scaled.contains(&mount.name) {
         (
-            format!("each container of {} has a volume of its own at {}", mount.name, mount.target),
-            format!("Give {} a tmpfs, or a volume with a name, which they then share", mount.place()),
+            format!("each container of {} has its own volume at {}", mount.name, mount.target),
+            format!("Use a tmpfs for {}, or a named volume that the containers share", mount.place()),
         )
     } else {
         return Ok(());
@@ -331,14 +331,14 @@ fn compare(settled: &mut Settled, before: &[Mount]) {
             Some(now) => {
                 let new = if now.is_lasting() { now.storage() } else { now.kind.as_str().to_owned() };
                 let part = if is_same(now) { "another directory of " } else { "" };
-                settled.changed.push(format!("{} becomes {part}{new} in place of {}", now.place(), earlier.storage()));
+                settled.changed.push(format!("{} will use {part}{new} instead of {}", now.place(), earlier.storage()));
             }
             None if !settled.mounts.iter().any(is_same) => _ = unused.insert(earlier.storage()),
             None => {}
         }
     }
     if !unused.is_empty() {
-        settled.warnings.push(format!("the workload no longer mounts {}; that data stays on its node", some(unused)));
+        settled.warnings.push(format!("the workload no longer mounts {}; that data remains on its node", some(unused)));
     }
 }
 

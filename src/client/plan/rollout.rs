@@ -203,7 +203,7 @@ impl<'a> Watch<'a> {
         let left = self.deadline.map(|deadline| deadline.saturating_duration_since(Instant::now()));
         let limit = left.map_or(SILENCE_MAX, |left| left + Duration::from_secs(2));
         let answer = runtime()?.block_on(async { timeout(limit, self.client.fetch(&request)).await });
-        let failure = match answer.unwrap_or_else(|_| Err(Failure::timed_out("the node did not answer in time"))) {
+        let failure = match answer.unwrap_or_else(|_| Err(Failure::timed_out("the node did not respond in time"))) {
             Ok(mut answer) => {
                 let workload: Workload = read(&answer)?;
                 // This endpoint only warns when the leader did not confirm the response.

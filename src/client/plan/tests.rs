@@ -131,7 +131,7 @@ fn a_server_keeps_the_options_that_are_not_given() {
     for (flags, present, expected) in [
         ("address=api:80", &Present::default(), "add"),
         ("route=web", &present, "replace 7"),
-        ("no-route=web", &present, "api does not serve the route web"),
+        ("no-route=web", &present, "api is not in route web"),
     ] {
         assert_eq!(planned(Wanted::Server(&name(), &given(flags)), present), expected, "{flags}");
     }
@@ -158,15 +158,15 @@ fn a_change_of_a_link_or_a_balancer_names_only_what_changes() {
         (Wanted::NoLink("link-3"), "remove"),
         (Wanted::NoLink("a/b"), "\"a/b\" is not a valid name: names consist of a-z, 0-9, - and _"),
         (Wanted::NewBalancer(&name(), &given("to=a=a:1 on=b")), "add"),
-        (Wanted::NewBalancer(&name(), &given("to=a=a:1 to=a=a:2 on=b")), "--to names a twice"),
-        (Wanted::Balancer(&name(), &given("")), "there is nothing to change in api"),
+        (Wanted::NewBalancer(&name(), &given("to=a=a:1 to=a=a:2 on=b")), "--to lists a twice"),
+        (Wanted::Balancer(&name(), &given("")), "no changes were specified for api"),
     ] {
         assert_eq!(planned(wanted, &nothing), expected);
     }
     let twice = LinkOptions::read(&given("from=a=a:1 from=a=a:2")).unwrap_err();
     assert_eq!(
         twice.message,
-        "--from names a twice, but a node can have only one address for a link, unless all are URLs"
+        "--from lists a twice, but a node can have only one address per link, unless all of its addresses are URLs"
     );
 }
 

@@ -209,8 +209,8 @@ fn loss(made_from: &[String], files: &[PathBuf], differences: &[Difference]) -> 
     // If the project had only one file, a different file is a replacement rather than an omission.
     (made_from.len() > 1 && !absent.is_empty() && !lost.is_empty()).then(|| {
         format!(
-            "this command leaves out {}, from which the workload was made. That may be why this is lost or changed: {}. \
-             To keep it, name each of the project's files with --compose",
+            "this command omits {}, which the workload was created from. This may be why the following is removed or \
+             changed: {}. To keep it, pass each of the project's files with --compose",
             printable(&absent.join(" and ")),
             lost.join(", ")
         )
@@ -238,7 +238,7 @@ mod tests {
             let warning = loss(&made_from, &files, &[difference]);
             assert_eq!(warning.is_some(), absent.is_some(), "{made_from:?} {files:?}");
             if let Some((warning, absent)) = warning.zip(absent) {
-                assert!(warning.contains(&format!("out {absent},")) && warning.contains("web: user."), "{warning}");
+                assert!(warning.contains(&format!("omits {absent},")) && warning.contains("web: user."), "{warning}");
             }
         }
     }

@@ -77,7 +77,7 @@ pub(super) const OPTIONS: &[Entry] = &[
         help: "Stop accepting connections for the workload on this node; can be repeated",
         check: |_| Ok(()),
         key: name_of,
-        remove: |spec, node| spec.from.remove(node).map(drop).ok_or_else(|| format!("is not reached from {node}")),
+        remove: |spec, node| spec.from.remove(node).map(drop).ok_or_else(|| format!("has no address on {node}")),
     })
     .show(Show::Lines(show))
     .key(Key::new(
@@ -96,8 +96,7 @@ pub(super) const OPTIONS: &[Entry] = &[
     .parameter("from", ParameterKind::List, "Where clients reach the workload, each as NODE=ADDRESS or NODE=URL"),
 ];
 
-const FORMS: &str =
-    "write it as NODE=ADDRESS:PORT or NODE=URL, such as web-1=127.0.0.1:5432 or web-1=https://example.org";
+const FORMS: &str = "expected NODE=ADDRESS:PORT or NODE=URL, such as web-1=127.0.0.1:5432 or web-1=https://example.org";
 
 fn port(text: &str) -> Result<Option<u16>, String> {
     match text.parse() {
@@ -113,7 +112,7 @@ fn check(text: &str) -> Result<(), String> {
     match HttpAddresses::new(address) {
         Some(addresses) => addresses.parse_each().map(drop).map_err(|refusal| refusal.to_string()),
         None if end(text).is_ok() => Ok(()),
-        None => Err(format!("{address:?} is not an address with a port, and not a URL; {FORMS}")),
+        None => Err(format!("{address:?} is neither an address with a port nor a URL; {FORMS}")),
     }
 }
 
@@ -121,7 +120,7 @@ fn check_url(text: &str) -> Result<(), String> {
     match HttpAddresses::new(text) {
         Some(addresses) => addresses.parse_each().map(drop).map_err(|refusal| refusal.to_string()),
         None if text.is_empty() => Ok(()),
-        None => Err("write it with its scheme, as in https://shop.example.org".to_owned()),
+        None => Err("the URL must include a scheme, such as https://shop.example.org".to_owned()),
     }
 }
 
@@ -151,9 +150,9 @@ fn http(text: &str) -> Vec<HttpAddress> {
 pub fn odd_paths(from: &BTreeMap<String, String>) -> Vec<String> {
     let warning = |(node, address): (&String, HttpAddress)| {
         let advice = if address.path.contains(",http") {
-            "a comma does not separate addresses; repeat --from for each"
+            "commas do not separate addresses. Repeat --from for each address"
         } else if address.path.ends_with('*') {
-            "a * in a path matches only a *; leave it out, since an address also matches everything below its path"
+            "* is not a wildcard in a path. Remove it, because an address already matches everything below its path"
         } else {
             return None;
         };
@@ -172,8 +171,8 @@ pub fn replaced(before: &BTreeMap<String, String>, after: &BTreeMap<String, Stri
         let lost: Vec<String> = lost.map(|address| address.to_string()).collect();
         (!lost.is_empty()).then(|| {
             format!(
-                "{node} no longer serves {}: --from replaces all addresses of a node, so repeat it for each address \
-                 that is to stay",
+                "{node} no longer serves {}, because --from replaces all addresses of a node. Repeat --from for each \
+                 address that you want to keep",
                 lost.join(", ")
             )
         })
@@ -201,11 +200,11 @@ mod tests {
     fn addresses_that_are_lost_or_odd_cause_a_warning() {
         let before = from("http://a.org https://*.b.org");
         let lost = replaced(&before, &from("https://A.org/ https://c.org"));
-        assert!(lost.len() == 1 && lost[0].starts_with("edge no longer serves https://*.b.org: "), "{lost:?}");
+        assert!(lost.len() == 1 && lost[0].starts_with("edge no longer serves https://*.b.org, because "), "{lost:?}");
         assert!(replaced(&before, &BTreeMap::new()).is_empty(), "--no-from says what it does");
         assert!(replaced(&from("127.0.0.1:80"), &from("127.0.0.1:81")).is_empty());
 
         let odd = odd_paths(&from("http://* http://a.org/api/* http://a.org/b,https://c.org http://a.org/d,e"));
-        assert!(odd.len() == 2 && odd[0].contains("only a *") && odd[1].contains("repeat --from"), "{odd:?}");
+        assert!(odd.len() == 2 && odd[0].contains("not a wildcard") && odd[1].contains("Repeat --from"), "{odd:?}");
     }
 }

@@ -43,7 +43,7 @@ pub fn summary(before: &WorkloadSpec, after: &WorkloadSpec) -> String {
             .iter()
             .any(|old| (&old.name, &old.target) == (&new.name, &new.target) && old.version != new.version)
     });
-    let renewed = renewed.map(|used| format!("another value of the secret {}", used.name));
+    let renewed = renewed.map(|used| format!("new value of secret {}", used.name));
     let pins = of_containers(Some(before), after);
     let all: Vec<String> = set.chain(gone.map(|gone| format!("no {gone}"))).chain(renewed).chain(pins).collect();
     if all.is_empty() { "rolled out again".to_owned() } else { all.join(", ") }
@@ -56,7 +56,7 @@ fn of_containers(before: Option<&WorkloadSpec>, after: &WorkloadSpec) -> Vec<Str
     let old = |service: &String| before?.images.get(service).map(|image| &image.digest);
     let images = after.images.iter().filter(|(service, image)| old(service) != Some(&image.digest));
     let is_redefined = before.is_some_and(|before| before.definition != after.definition);
-    let definition = is_redefined.then(|| "another definition of its containers".to_owned());
+    let definition = is_redefined.then(|| "new container definition".to_owned());
     let earlier = before.map_or(&[][..], |before| &before.mounts);
     let mounts =
         after.mounts.iter().filter(|mount| !earlier.contains(mount)).map(|mount| format!("mount {}", describe(mount)));

@@ -200,7 +200,9 @@ pub(super) const OPTIONS: &[Entry] = &[
     .rules(&[Rule::HideChoices])
     .default("on")
     .applies(has_containers)
-    .show(Show::Lines(|spec| line("tie", is_untied(spec).then_some("off: the containers outlive a killed keeper"))))
+    .show(Show::Lines(|spec| {
+        line("tie", is_untied(spec).then_some("off: the containers keep running if the keeper is killed"))
+    }))
     .key(Key::new(
         "tie",
         KeyKind::Boolean,
@@ -257,13 +259,13 @@ fn check_image(text: &str) -> Result<(), String> {
     if PinnedImage::is_reference(text.trim()) {
         Ok(())
     } else {
-        Err("write it as nginx:1.27 or registry.example.org/shop/web:2".to_owned())
+        Err("expected an image reference, such as nginx:1.27 or registry.example.org/shop/web:2".to_owned())
     }
 }
 
 fn files(text: &str) -> Result<Vec<String>, String> {
     match &words(text)?[..] {
-        [] => Err("name at least one file".to_owned()),
+        [] => Err("list at least one file".to_owned()),
         files => Ok(files.iter().map(|file| file.trim_end_matches(',').to_owned()).collect()),
     }
 }
@@ -277,10 +279,12 @@ fn link(text: &str) -> Result<(Name, Option<&str>, Option<u16>), String> {
     let port = port.map(|port| port.parse().ok().filter(|port| *port > 0).ok_or("its port must be from 1 to 65535"));
     let (name, alias) = name.split_once('=').map_or((name, None), |(name, alias)| (name, Some(alias)));
     if alias.is_some_and(|alias| !is_engine_name(alias)) {
-        return Err("its alias may have letters, digits and the signs . _ -, as the name of a service".to_owned());
+        return Err(
+            "like a service name, its alias can contain only letters, digits and the characters . _ -".to_owned()
+        );
     }
-    let name =
-        link_name(name).map_err(|why| format!("{why}. For another name inside the containers, write NAME=ALIAS"))?;
+    let name = link_name(name)
+        .map_err(|why| format!("{why}. To use a different name inside the containers, write NAME=ALIAS"))?;
     Ok((name, alias, port.transpose()?))
 }
 
@@ -307,7 +311,7 @@ fn show_kind(spec: &WorkloadSpec) -> Vec<Line> {
 fn show_images(spec: &WorkloadSpec) -> Vec<Line> {
     let Some(containers) = &spec.containers else { return Vec::new() };
     let line = |(service, image): (&String, &PinnedImage)| {
-        let source = image.upstream.as_deref().unwrap_or("in no registry");
+        let source = image.upstream.as_deref().unwrap_or("not in a registry");
         ("image", format!("{}, {}, {}; {source}", pinned(service, image), image.platform, bytes(image.size)))
     };
     containers.images.iter().map(line).collect()

@@ -162,7 +162,7 @@ fn take_off(spec: &mut WorkloadSpec, text: &str) -> Result<(), String> {
     let directory = directory(text)?;
     let all = &mut spec.data.directories;
     let place = all.iter().position(|other| *other == directory);
-    all.remove(place.ok_or_else(|| format!("keeps no data in {directory}"))?);
+    all.remove(place.ok_or_else(|| format!("has no data directory {directory}"))?);
     Ok(())
 }
 
@@ -201,7 +201,7 @@ fn ages(text: &str) -> Result<Option<Vec<u32>>, String> {
     let parsed: Result<Vec<u32>, _> = items(text).iter().map(|item| item.parse::<u32>()).collect();
     let seconds: Vec<u32> = parsed.unwrap_or_default().into_iter().collect_set().into_iter().collect();
     if seconds.is_empty() {
-        return Err("it must be numbers of seconds with commas between them, such as 3600,86400, or none".to_owned());
+        return Err("it must be none or a comma-separated list of seconds, such as 3600,86400".to_owned());
     }
     Ok(if seconds == EARLIER_SECONDS { None } else { Some(seconds) })
 }

@@ -114,14 +114,14 @@ impl Flags {
             let is_node = removal.flag == "off";
             for value in self.0.values(removal.flag) {
                 if is_node && spec.on.is_empty() {
-                    return Err(Failure::usage(format!("any node may run {name}, so none can be taken off"))
-                        .hint(format!("List the nodes that may run it: postroad workload set {name} --on NODE")));
+                    return Err(Failure::usage(format!("cannot use --off, because {name} can run on any node"))
+                        .hint(format!("List the allowed nodes instead: postroad workload set {name} --on NODE")));
                 }
                 (removal.remove)(spec, value).map_err(absent)?;
             }
             if is_node && spec.on.is_empty() && self.has(removal.flag) {
-                return Err(Failure::usage(format!("no node would be left that may run {name}")).hint(format!(
-                    "Let any node run it: postroad workload set {name} --on any; or another one: --on NODE"
+                return Err(Failure::usage(format!("this would leave no node to run {name}")).hint(format!(
+                    "Add another node with --on NODE, or allow any node: postroad workload set {name} --on any"
                 )));
             }
         }
@@ -201,7 +201,7 @@ impl Flags {
         self.check_kind(name, spec.kind())?;
         // The cluster rejects this too, but Compose may fail first because the file's variables are missing.
         if let Some(file) = spec.process.env_file.as_ref().filter(|_| WorkloadKind::new(spec.kind()).has_services()) {
-            let message = format!("--env-file applies only to processes, and {name} is a Compose project");
+            let message = format!("--env-file applies only to processes, but {name} is a Compose project");
             let hint = format!(
                 "To have Compose read that file instead of .env, remove the option and set COMPOSE_ENV_FILES={} in \
                  the command's environment",
@@ -213,9 +213,7 @@ impl Flags {
         if spec.containers.is_some() {
             return Ok(());
         }
-        values::command(run)
-            .map(drop)
-            .map_err(|reason| Failure::usage(format!("the value of --run is invalid: {reason}")))
+        values::command(run).map(drop).map_err(|reason| Failure::usage(format!("invalid value for --run: {reason}")))
     }
 
     /// Rejects flags that do not apply to this kind of workload.
@@ -232,9 +230,9 @@ impl Flags {
             WorkloadKind::Compose => "a Compose project",
         };
         let hint = if field.flag == "data-in" {
-            "Leave it out: the data of containers is in their volumes and bind mounts"
+            "Remove the flag. Containers store their data in volumes and bind mounts"
         } else {
-            "Leave it out, or add another workload with --image or --compose"
+            "Remove the flag, or add another workload with --image or --compose"
         };
         Err(Failure::usage(format!("--{} does not apply to {name}, which is {what}", field.flag)).hint(hint))
     }
@@ -246,9 +244,8 @@ impl Flags {
             |flag: &&str| TABLE.iter().any(|field| field.flag == *flag && field.rules.contains(&Rule::NeedsRestart));
         let sources = ["image", "compose"].into_iter().filter(|flag| self.has(flag));
         export(spec).iter().map(|argument| argument.flag).chain(sources).find(needs_restart).map_or(Ok(()), |flag| {
-            Err(Failure::usage(format!("--{flag} would need a restart, and adopt takes {name} as it runs")).hint(
-                format!("Adopt it without --{flag}, and then make that change with postroad workload set {name}"),
-            ))
+            Err(Failure::usage(format!("--{flag} requires a restart, but adopt does not restart {name}"))
+                .hint(format!("Adopt it without --{flag}, then make that change with: postroad workload set {name}")))
         })
     }
 }

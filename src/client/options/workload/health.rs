@@ -141,7 +141,7 @@ pub(super) const OPTIONS: &[Entry] = &[
         |spec, text| put(&mut spec.prove_after_seconds, number_unless(PROVE_AFTER_SECONDS, text)),
     )
     .show(Show::Lines(|spec| {
-        vec![("proof", format!("a new revision must stay healthy for {} s", spec.prove_after().as_secs()))]
+        vec![("trial", format!("a new revision must stay healthy for {} s", spec.prove_after().as_secs()))]
     }))
     .key(Key::new(
         "prove_after_seconds",

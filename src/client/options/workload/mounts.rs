@@ -50,8 +50,10 @@ pub(super) const OPTIONS: &[Entry] = &[Entry::new(
 
 /// Parses `MOUNT=KIND`. An empty kind removes the mount's declaration.
 fn declaration(text: &str) -> Result<(&str, Option<MountKind>), String> {
-    let wrong =
-        || "write it as cache=scratch or /mnt/media=host; the kinds are data, config, scratch and host".to_owned();
+    let wrong = || {
+        "expected NAME=KIND, such as cache=scratch or /mnt/media=host; the kinds are data, config, scratch and host"
+            .to_owned()
+    };
     let (word, kind) = text.rsplit_once('=').filter(|(word, _)| !word.is_empty()).ok_or_else(wrong)?;
     let known = MountKind::ALL.into_iter().find(|known| known.as_str() == kind);
     if known.is_none() && !kind.is_empty() { Err(wrong()) } else { Ok((word, known)) }

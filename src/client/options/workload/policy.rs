@@ -101,7 +101,7 @@ pub(super) const OPTIONS: &[Entry] = &[
         |spec, text| put(&mut spec.unordered, Ok(text == "on")),
     )
     .default("off")
-    .show(Show::Lines(|spec| line("unordered", spec.unordered.then_some("its nodes are ranked by their room"))))
+    .show(Show::Lines(|spec| line("unordered", spec.unordered.then_some("its nodes are ranked by free capacity"))))
     .key(Key::new(
         "unordered",
         KeyKind::Boolean,

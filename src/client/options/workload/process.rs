@@ -203,7 +203,7 @@ fn show_restart(spec: &WorkloadSpec) -> Vec<Line> {
     let text = |_| {
         let first = spec.restart.wait(1).as_secs();
         let longest = spec.restart.wait(u32::MAX).as_secs();
-        format!("{first} s after a failure, and up to {longest} s after several")
+        format!("{first} s after a failure, and up to {longest} s after repeated failures")
     };
     line("restart", spec.restart.delay_seconds.or(spec.restart.delay_max_seconds).map(text))
 }

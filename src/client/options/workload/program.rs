@@ -101,7 +101,7 @@ pub(super) const OPTIONS: &[Entry] = &[
         KeyKind::Section(Section {
             values: SectionValues::Literal,
             entries_max: Some(VARIABLES_MAX),
-            name: Some(|name| if name.contains('=') { Err("must have no =".to_owned()) } else { Ok(()) }),
+            name: Some(|name| if name.contains('=') { Err("must not contain =".to_owned()) } else { Ok(()) }),
             join: |name, value| format!("{name}={value}"),
         }),
         "#GREETING = \"hello\"\n",
@@ -169,7 +169,7 @@ fn command(spec: &WorkloadSpec) -> Option<String> {
 
 fn take_off(spec: &mut WorkloadSpec, node: &str) -> Result<(), String> {
     if spec.on.iter().all(|known| known != node) {
-        return Err(format!("is not limited to {node}"));
+        return Err(format!("does not have {node} in its list of nodes"));
     }
     spec.on.retain(|known| known != node);
     Ok(())
@@ -179,21 +179,21 @@ fn nodes(text: &str) -> Result<Vec<String>, String> {
     let nodes = items(&text.to_ascii_lowercase());
     match nodes.len() {
         0 => Err("list the nodes, or write \"any\"".to_owned()),
-        count if count > NODES_MAX => Err(format!("this list has {count} nodes, and the limit is {NODES_MAX}")),
+        count if count > NODES_MAX => Err(format!("this list has {count} nodes, but the limit is {NODES_MAX}")),
         2.. if nodes.iter().any(|node| node == ANY) => Err("\"any\" cannot be combined with node names".to_owned()),
         _ => Ok(nodes),
     }
 }
 
 fn set_variable(spec: &mut WorkloadSpec, text: &str) -> Result<(), String> {
-    let (name, value) = text.split_once('=').ok_or("write it as NAME=VALUE")?;
+    let (name, value) = text.split_once('=').ok_or("expected NAME=VALUE")?;
     spec.program.environment.insert(name.to_owned(), value.to_owned());
     Ok(())
 }
 
 fn check_variable(text: &str) -> Result<(), String> {
     if text.starts_with('=') {
-        return Err("it has no name before the =".to_owned());
+        return Err("the name before the = is missing".to_owned());
     }
     set_variable(&mut WorkloadSpec::default(), text)
 }

@@ -65,7 +65,7 @@ pub(super) const OPTIONS: &[Entry] = &[
         |spec| spec.secrets.iter().filter_map(variable).collect(),
         |spec, text| {
             let (variable, name) =
-                text.split_once('=').ok_or("write it as VARIABLE=NAME, with the name of a secret")?;
+                text.split_once('=').ok_or("expected VARIABLE=NAME, where NAME is the name of a secret")?;
             add(spec, name, SecretTarget::Variable(variable.to_owned()))
         },
     )
@@ -122,7 +122,7 @@ fn as_file(text: &str) -> (&str, SecretTarget) {
 
 /// Adds a secret. The list is sorted by target, so that reordering the flags does not create a new revision.
 fn add(spec: &mut WorkloadSpec, name: &str, target: SecretTarget) -> Result<(), String> {
-    let name = name.parse().map_err(|_| "give the name of a secret, as postroad secret list shows it")?;
+    let name = name.parse().map_err(|_| "expected the name of a secret, as shown by postroad secret list")?;
     spec.secrets.push(SecretUse::newest(name, target));
     spec.secrets.stable_sort_by(|one, other| one.target.cmp(&other.target));
     Ok(())

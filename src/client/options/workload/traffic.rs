@@ -38,10 +38,7 @@ pub(super) const OPTIONS: &[Entry] = &[
         |spec, text| put(&mut spec.request_buffer_bytes, size(text)),
     )
     .show(Show::Lines(|spec| {
-        line(
-            "requests",
-            spec.request_buffer_bytes.map(|most| format!("bodies up to {} are collected first", bytes(most))),
-        )
+        line("requests", spec.request_buffer_bytes.map(|most| format!("bodies up to {} are buffered", bytes(most))))
     }))
     .key(Key::new(
         "request_buffer",
@@ -62,7 +59,7 @@ pub(super) const OPTIONS: &[Entry] = &[
     )
     .default("off")
     .show(Show::Lines(|spec| {
-        line("reserved", spec.reserved.then_some("an overloaded relay refuses its connections last"))
+        line("reserved", spec.reserved.then_some("an overloaded relay rejects its connections last"))
     }))
     .key(Key::new(
         "reserved",

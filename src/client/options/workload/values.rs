@@ -47,7 +47,7 @@ pub(super) fn name_of(text: &str) -> &str {
 
 /// Splits a command as a shell does.
 pub(super) fn words(text: &str) -> Result<Vec<String>, String> {
-    shlex::split(text).ok_or_else(|| "a quote is not closed".to_owned())
+    shlex::split(text).ok_or_else(|| "a closing quote is missing".to_owned())
 }
 
 /// Joins words with shell quoting.
@@ -62,9 +62,9 @@ pub fn command(text: &str) -> Result<Vec<String>, String> {
     let reason = match words.first() {
         Some(path) if path.starts_with('/') => return Ok(words),
         Some(path) if path.starts_with('~') || path.starts_with("$HOME/") => {
-            "~ and $HOME are not expanded, since the program runs on another host: write its absolute path"
+            "use an absolute path: ~ and $HOME are not expanded, because the program runs on another host"
         }
-        _ => "it must begin with the absolute path of a program, as in \"/usr/bin/python3 /srv/api.py\"",
+        _ => "it must start with the absolute path of a program, such as \"/usr/bin/python3 /srv/api.py\"",
     };
     Err(reason.to_owned())
 }
@@ -105,7 +105,7 @@ pub(super) fn size(text: &str) -> Result<Option<u64>, String> {
         let divisor = [1, 10, 100].get(fraction.len())?;
         format!("{whole}{fraction}").parse::<u64>().ok()?.checked_mul(1 << shift).map(|bytes| bytes / divisor)
     };
-    bytes().filter(|bytes| *bytes > 0).map(Some).ok_or_else(|| "write it as 512M or 1.5G".to_owned())
+    bytes().filter(|bytes| *bytes > 0).map(Some).ok_or_else(|| "expected a size such as 512M or 1.5G".to_owned())
 }
 
 #[cfg(test)]

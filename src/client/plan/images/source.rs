@@ -38,12 +38,12 @@ pub(super) fn choose(
     preferred: Option<NodeId>,
 ) -> Result<EngineHost, Failure> {
     let ambiguous = |message: String| {
-        Failure::refused("IMAGE_AMBIGUOUS", message).hint("Name the node whose images are to run: --host NODE")
+        Failure::refused("IMAGE_AMBIGUOUS", message).hint("Specify the node whose images to use with --host NODE")
     };
     let names = |holders: &Holders| some(holders.iter().map(|(host, _)| &host.node));
     let held = || holders.iter().filter(|(_, holders)| !holders.is_empty());
     if let Some((reference, holders)) = held().find(|(_, all)| all.iter().any(|(_, image)| *image != all[0].1)) {
-        return Err(ambiguous(format!("{} do not all have the same image under the name {reference}", names(holders))));
+        return Err(ambiguous(format!("{reference} is not the same image on {}", names(holders))));
     }
     let has_all =
         |host: &&EngineHost| held().all(|(_, holders)| holders.iter().any(|(holder, _)| holder.id == host.id));

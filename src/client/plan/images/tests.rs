@@ -43,7 +43,7 @@ fn images_are_pinned_on_a_host_that_has_them_and_never_by_a_guess() {
         (&["..."], Some(3), "c"),
         (&[".x."], Some(3), "b"),
         (&[".xx", "..y", "..."], None, "c"),
-        (&["x.y"], None, "a, c do not all have the same image under the name web"),
+        (&["x.y"], None, "web is not the same image on a, c"),
         (&["x..", "..y"], None, "no host has all of the images: db is on c; web is on a"),
     ] {
         let holders = |versions: &&str| {

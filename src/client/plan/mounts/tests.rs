@@ -100,17 +100,17 @@ fn an_update_from_another_directory_keeps_every_source() {
 fn a_change_that_leads_a_service_away_from_its_data_needs_a_yes() {
     let before = adopted(&["db /db -", "web /files ./files", "job /spool -"]);
     for (lines, expected) in [
-        (&["web /files ./other"][..], "/files of web becomes /node/project/other in place of /srv/files"),
-        (&["web /files /mnt/files"], "/files of web becomes /mnt/files in place of /srv/files"),
-        (&["db /db pg"], "/db of db becomes the volume shop_pg in place of the volume 0a1b"),
-        (&["app /files ./new"], "/files of app becomes /node/project/new in place of /srv/files"),
+        (&["web /files ./other"][..], "/files of web will use /node/project/other instead of /srv/files"),
+        (&["web /files /mnt/files"], "/files of web will use /mnt/files instead of /srv/files"),
+        (&["db /db pg"], "/db of db will use the volume shop_pg instead of the volume 0a1b"),
+        (&["app /files ./new"], "/files of app will use /node/project/new instead of /srv/files"),
         (&["web /files /srv/files"], ""),
         (&["app /uploads ./files"], ""),
     ] {
         assert_eq!(settled(&files(lines, "here"), &before, &[]).unwrap().changed.join("; "), expected);
     }
     let dropped = settled(&files(&["job /spool -"], "here"), &before, &[]).unwrap();
-    assert_eq!(dropped.warnings, ["the workload no longer mounts /srv/files; that data stays on its node"]);
+    assert_eq!(dropped.warnings, ["the workload no longer mounts /srv/files; that data remains on its node"]);
 }
 
 #[test]
@@ -121,7 +121,7 @@ fn a_declared_kind_holds_for_every_service_and_can_be_taken_back() {
     let found: Vec<&str> = free.mounts.iter().map(|mount| mount.kind.as_str()).collect();
     assert_eq!((found, free.changed.len()), (vec!["host", "scratch", "scratch", "scratch"], 0));
     assert_eq!(settled(&recorded(&free.mounts), &free.mounts, &[]).unwrap().mounts, before);
-    for (word, expected) in [("cache", "only a bind mount can be config"), ("./files", "together with its files")] {
+    for (word, expected) in [("cache", "only a bind mount can be config"), ("./files", "when its files are deployed")] {
         let refusal = settled(&recorded(&before), &before, &[(word, MountKind::Config)]).unwrap_err();
         assert!(refusal.message.contains(expected), "{refusal:?}");
     }
