@@ -23,7 +23,7 @@ pub const EXACT_SPEC: &str = "spec_bytes";
 /// # Errors
 /// Returns the error that the response contains, or fails if the response is malformed.
 pub fn parse(status: u16, body: &[u8]) -> Result<Output, Failure> {
-    let malformed = || Failure::failed("ANSWER_MALFORMED", "the answer does not come from a postroad node");
+    let malformed = || Failure::failed("ANSWER_MALFORMED", "the response is not from a postroad node");
     let mut envelope: Value = serde_json::from_slice(body).map_err(|_| malformed())?;
     let specs: Vec<Option<Value>> = items(&mut envelope).iter().map(|item| item.get("spec").cloned()).collect();
     make_printable(&mut envelope);

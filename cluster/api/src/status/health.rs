@@ -179,7 +179,7 @@ pub struct HealthSummary {
 /// Describes a server whose own node gets `error` when it checks the service.
 #[doc(hidden)]
 pub fn own_failure(error: &str) -> String {
-    format!("its own node finds the service down: {error}")
+    format!("its own node reports that the service is down: {error}")
 }
 
 /// Describes how many probers are failing and lists each cause once, most frequent first. Returns `None` if no prober
@@ -205,5 +205,5 @@ pub fn describe_failures(probes: impl Iterator<Item = (String, Option<String>)>)
     };
     let probers = if all == 1 { "prober" } else { "probers" };
     let fail = if failing.len() == 1 { "fails" } else { "fail" };
-    Some(format!("{} of {all} {probers} {fail} now ({}): {causes}", failing.len(), some(&failing)))
+    Some(format!("{} of {all} {probers} currently {fail} ({}): {causes}", failing.len(), some(&failing)))
 }

@@ -79,7 +79,7 @@ impl RunStatus {
         let reached = some(reached.filter(|_| is_halfway).map(|node| node.name.as_str()));
         let after = |lead: &str, names: String| if names.is_empty() { names } else { format!("{lead}{names}") };
         let busy = after(", ", busy);
-        let reached = after("; the release runs on ", reached);
+        let reached = after("; the new release is running on ", reached);
         format!("{title} {verb} {state}: {done} of {all} nodes done{busy}{reached}")
     }
 
@@ -92,7 +92,7 @@ impl RunStatus {
     #[must_use]
     pub fn failure(&self) -> Option<String> {
         let node = self.failed()?;
-        Some(format!("the {} has failed at {}: {}", self.title(), node.name, node.note))
+        Some(format!("the {} failed on {}: {}", self.title(), node.name, node.note))
     }
 
     /// What an operator can do next, if anything.
@@ -100,27 +100,28 @@ impl RunStatus {
     pub fn advice(&self) -> Option<String> {
         let has_left_some = self.nodes.iter().any(|node| node.phase != Phase::Done);
         let mut advice = match self.state {
-            RunState::Running => return Some("To stop after the present node: postroad update pause".to_owned()),
+            RunState::Running => return Some("To stop after the current node: postroad update pause".to_owned()),
             RunState::Paused => vec!["To continue: postroad update retry".to_owned()],
             RunState::Failed => {
-                let skip = self
-                    .failed()
-                    .map(|node| format!("to leave the node out: postroad update retry --skip {}", node.name));
+                let skip =
+                    self.failed().map(|node| format!("to skip the node: postroad update retry --skip {}", node.name));
                 ["To try again: postroad update retry".to_owned()].into_iter().chain(skip).collect()
             }
             RunState::Finished if self.failed().is_some() => {
-                vec!["For the nodes that have gone back: postroad update start ARCHIVE".to_owned()]
+                vec!["To update the nodes that were rolled back: postroad update start ARCHIVE".to_owned()]
             }
             RunState::Finished if has_left_some => {
                 vec![
-                    "For the remaining nodes, remove the reason in their notes, then: postroad update retry".to_owned(),
+                    "To update the remaining nodes, fix the problems listed in their notes and run: postroad update \
+                     retry"
+                        .to_owned(),
                 ]
             }
             RunState::Finished | RunState::Abandoned => Vec::new(),
         };
         let to = |advice: &[String]| if advice.is_empty() { "To" } else { "to" };
         if self.can_restore {
-            advice.push(format!("{} go back: postroad update restore", to(&advice)));
+            advice.push(format!("{} roll back: postroad update restore", to(&advice)));
         }
         if let Some(level) = self.next_level
             && self.state == RunState::Finished

@@ -270,9 +270,11 @@ impl WorkloadStatus {
             return None;
         }
         let spares = self.would_step_in.join(", then ");
-        let steps_in =
-            (!spares.is_empty()).then(|| format!("without control nodes, relays let a spare step in: {spares}"));
-        steps_in.or_else(|| Some(format!("a replacement needs the control nodes: {}", self.needs_control.as_ref()?)))
+        let steps_in = (!spares.is_empty())
+            .then(|| format!("if the control nodes are down, the relays fail it over to a spare: {spares}"));
+        steps_in.or_else(|| {
+            Some(format!("replacing a replica requires the control nodes: {}", self.needs_control.as_ref()?))
+        })
     }
 
     /// The spares, and the nodes that are about to become one.
@@ -447,7 +449,7 @@ impl VoterStatus {
     pub fn vote(&self) -> String {
         match (&self.obstacle, &self.supports) {
             (Some(obstacle), _) => obstacle.clone(),
-            (None, Some(node)) => format!("supports {node} for {} s more", self.left_ms.div_ceil(1_000)),
+            (None, Some(node)) => format!("votes for {node} for another {} s", self.left_ms.div_ceil(1_000)),
             (None, None) => "supports nobody".to_owned(),
         }
     }

@@ -81,16 +81,16 @@ impl BackupSet {
             Self::check_variables(variables)?;
         }
         if self.minute_of_day.is_some_and(|minute| minute >= MINUTES_OF_DAY) {
-            let found = "the time of the nightly backups is not a time of day";
-            return Err(Refusal::new(code::BACKUP_LOCATION_INVALID, found, "Give one such as: --at 02:30"));
+            let found = "the nightly backup time is not a valid time of day";
+            return Err(Refusal::new(code::BACKUP_LOCATION_INVALID, found, "Use a time such as: --at 02:30"));
         }
         if self.verify_days.is_some_and(|days| days > VERIFY_DAYS_MAX) {
             let found = format!("verification can be spread over at most {VERIFY_DAYS_MAX} days");
             return Err(Refusal::new(code::BACKUP_LOCATION_INVALID, found, "Use a smaller value: --verify-days 90"));
         }
         Self::check_key(&self.key).map_err(|why| {
-            let found = format!("the key of the backups cannot be used: {why}");
-            Refusal::new(code::BACKUP_LOCATION_INVALID, found, "Give one line of random text")
+            let found = format!("the backup key is invalid: {why}");
+            Refusal::new(code::BACKUP_LOCATION_INVALID, found, "Use a single line of random text")
         })
     }
 
@@ -108,14 +108,20 @@ impl BackupSet {
                     && name.bytes().all(|letter| matches!(letter, b'A'..=b'Z' | b'0'..=b'9' | b'_'));
                 let shown = if is_name { name.as_str() } else { "one of the variables" };
                 let hint = format!(
-                    "Leave it out. The repository and its password follow from the location and the key, and these \
+                    "Remove it. The repository and its password are derived from the location and the key. These \
                      variables are allowed: {}",
                     location::VARIABLES.join(", ")
                 );
-                return Err(Refusal::new(code::BACKUP_LOCATION_INVALID, format!("restic may not get {shown}"), hint));
+                return Err(Refusal::new(
+                    code::BACKUP_LOCATION_INVALID,
+                    format!("{shown} cannot be passed to restic"),
+                    hint,
+                ));
             }
             if value.len() > VALUE_BYTES_MAX || printable(value) != value.as_str() {
-                let found = format!("the value of {name} has control characters, or more than {VALUE_BYTES_MAX} bytes");
+                let found = format!(
+                    "the value of {name} contains control characters or is longer than {VALUE_BYTES_MAX} bytes"
+                );
                 return Err(Refusal::new(code::BACKUP_LOCATION_INVALID, found, "Copy the value again"));
             }
         }
@@ -130,13 +136,13 @@ impl BackupSet {
         if key.contains('\n') {
             Err("it has more than one line".to_owned())
         } else if printable(key) != key {
-            Err("it has control characters".to_owned())
+            Err("it contains control characters".to_owned())
         } else if key.trim() != key {
             Err("it begins or ends with a space".to_owned())
         } else if key.chars().count() < KEY_CHARS_MIN {
-            Err(format!("it has fewer than {KEY_CHARS_MIN} characters"))
+            Err(format!("it is shorter than {KEY_CHARS_MIN} characters"))
         } else if key.len() > KEY_BYTES_MAX {
-            Err(format!("it has more than {KEY_BYTES_MAX} bytes"))
+            Err(format!("it is longer than {KEY_BYTES_MAX} bytes"))
         } else {
             Ok(())
         }

@@ -53,8 +53,8 @@ pub enum Gap {
 impl fmt::Display for Gap {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::PublishedPort => f.write_str("it publishes a port, which only one container can have"),
-            Self::FixedAddress => f.write_str("it has a fixed address or the host's network"),
+            Self::PublishedPort => f.write_str("it publishes a port, which only one container can bind"),
+            Self::FixedAddress => f.write_str("it has a fixed address or uses the host's network"),
             Self::SharedNamespace => f.write_str("it shares a namespace with another service"),
             Self::WritableMount(path) => {
                 write!(

@@ -34,10 +34,10 @@ impl Stretch<'_> {
     pub fn describe(&self) -> String {
         let hidden = &self.moment.verdicts;
         match (hidden.len(), self.missed()) {
-            (0, 0) => "every server was reached".to_owned(),
-            (0, 1) => "one prober did not reach one server".to_owned(),
-            (0, missed) => format!("{missed} paths from a prober to a server were broken"),
-            _ => format!("{} got no new connections", some(hidden.keys())),
+            (0, 0) => "all servers were reachable".to_owned(),
+            (0, 1) => "one prober could not reach one server".to_owned(),
+            (0, missed) => format!("{missed} prober-to-server paths were down"),
+            _ => format!("{} received no new connections", some(hidden.keys())),
         }
     }
 }

@@ -253,9 +253,9 @@ impl DamageStatus {
     pub fn remedy(&self, workload: Option<&Name>, has_last_try_failed: bool) -> String {
         let name = workload.map(|name| format!(" {name}")).unwrap_or_default();
         if self.needs_repair(has_last_try_failed) {
-            format!("Make a complete backup, and delete the damaged ones: postroad backups repair{name}")
+            format!("Create a complete backup and delete the damaged ones: postroad backups repair{name}")
         } else {
-            format!("Upload what is missing, and verify again: postroad backups run{name}")
+            format!("Upload the missing data and verify again: postroad backups run{name}")
         }
     }
 
@@ -282,20 +282,23 @@ impl BackupFailureStatus {
         match self.cause {
             BackupFault::NoRestic => format!("Install restic on {node}, and try again: {again}"),
             BackupFault::Absent => format!(
-                "Make the storage available on {node}, and try again: {again}; or, if the repository is gone for \
-                 good, make it anew: {set}"
+                "Make the storage available on {node}, and try again: {again}. If the repository is permanently lost, \
+                 create a new one: {set}"
             ),
-            BackupFault::Unreachable => format!("Check that {node} reaches the storage, and try again: {again}"),
-            BackupFault::Denied => format!("Give credentials that the storage accepts: {set} --env-file FILE"),
+            BackupFault::Unreachable => format!("Check that {node} can reach the storage, and try again: {again}"),
+            BackupFault::Denied => format!("Provide valid credentials for the storage: {set} --env-file FILE"),
             BackupFault::WrongPassword => {
-                format!("Give the key with which the repository was made, or name another location: {set}")
+                format!("Provide the key that the repository was created with, or choose another location: {set}")
             }
             BackupFault::Locked => {
-                format!("Wait until no other restic uses the repository, or run restic unlock; then: {again}")
+                format!(
+                    "Wait until no other restic process is using the repository, or run restic unlock. Then try \
+                     again: {again}"
+                )
             }
-            BackupFault::Full => format!("Make room in the storage, and try again: {again}"),
+            BackupFault::Full => format!("Free up space in the storage, and try again: {again}"),
             BackupFault::Data | BackupFault::Other | BackupFault::Unknown => {
-                format!("Mend that, and try again: {again}")
+                format!("Fix the error, and try again: {again}")
             }
         }
     }

@@ -226,7 +226,7 @@ impl ChangeStatus {
                 format!("{} is being promoted: {}", self.to, self.waits_for)
             }
             DataCause::Move | DataCause::Drain | DataCause::Unknown => {
-                format!("it moves to {} with its data: {}", self.to, self.waits_for)
+                format!("it is moving to {} with its data: {}", self.to, self.waits_for)
             }
         }
     }
@@ -239,8 +239,8 @@ impl OutcomeStatus {
         let cause = self.cause.as_str();
         let to = &self.to;
         match &self.failure {
-            None => format!("the {cause} has made {to} the owner"),
-            Some(failure) => format!("the {cause} was given up, so {to} has not become the owner: {failure}"),
+            None => format!("the {cause} made {to} the owner"),
+            Some(failure) => format!("the {cause} was aborted, so {to} did not become the owner: {failure}"),
         }
     }
 }

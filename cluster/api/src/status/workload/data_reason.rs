@@ -54,19 +54,20 @@ impl WorkloadStatus {
         if let Some(change) = &data.change {
             // Only the voters can end a lease, so a lack of votes is the more useful explanation.
             let lacks_votes = !self.voters.is_empty() && self.voting() < self.majority();
-            let votes = format!("; {} of the {} relays that are needed vote on it", self.voting(), self.majority());
+            let votes = format!("; only {} of the {} required relays are voting on it", self.voting(), self.majority());
             return Some(change.summary() + if lacks_votes { &votes } else { "" });
         }
         if !self.is_wanted() {
             return None;
         }
         if data.is_doubted {
-            let doubt = "the control plane was restored, so nothing starts until its hosts have said who owns its data";
+            let doubt =
+                "it cannot start until its hosts report who owns its data, because the control plane was restored";
             return Some(match &data.unreachable[..] {
                 [] => doubt.to_owned(),
                 silent => format!(
-                    "{doubt}; unreachable: {}; if those are lost, accept the files of a node: postroad workload \
-                     promote {name} NODE",
+                    "{doubt}; unreachable: {}. If those hosts are lost, choose the node whose data to use: postroad \
+                     workload promote {name} NODE",
                     some(silent)
                 ),
             });
@@ -78,17 +79,19 @@ impl WorkloadStatus {
             return None;
         }
         if data.is_unreachable(owner) {
-            let waits = format!("it waits for {owner}, which has its data and is unreachable; {}", data.copy_summary());
+            let waits =
+                format!("it is waiting for {owner}, which has its data but is unreachable; {}", data.copy_summary());
             return Some(match (data.promotable(), self.automatic_successor().and(data.promote_after_seconds)) {
                 (None, _) => format!("{waits}, so bring {owner} back"),
                 (Some(_), Some(seconds)) => format!(
-                    "{waits}, and is promoted after {} of silence if that is within --max-loss; to have that now: \
-                     postroad workload promote {name}",
+                    "{waits}. The standby is promoted automatically after {} without contact, if the data loss is \
+                     within --max-loss. To promote it now: postroad workload promote {name}",
                     format::duration(Duration::from_secs(seconds.into()))
                 ),
                 (Some(_), None) => {
                     format!(
-                        "{waits}; to run it there and lose what was written since: postroad workload promote {name}"
+                        "{waits}. To fail over to that copy and lose all later writes: postroad workload promote \
+                         {name}"
                     )
                 }
             });
@@ -107,14 +110,14 @@ impl WorkloadStatus {
         let obstacle = |host: &CandidateStatus| {
             let is_replaced = data.replaced.iter().any(|replaced| replaced.node == host.node);
             let own = if host.is_preparing { None } else { host.obstacle.as_deref() };
-            let own = own.or_else(|| is_replaced.then_some("it keeps old data"));
+            let own = own.or_else(|| is_replaced.then_some("it still holds old data"));
             own.map(|why| format!("{}: {why}", host.node)).or_else(|| trouble(&host.node))
         };
         let others = self.candidates.iter().filter(|host| host.node != data.owner);
         let Some(obstacles) = others.map(obstacle).collect::<Option<Vec<String>>>() else {
             return trouble(&data.owner);
         };
-        Some(if obstacles.is_empty() { "it may run on no other node".to_owned() } else { some(obstacles) })
+        Some(if obstacles.is_empty() { "it is not allowed on any other node".to_owned() } else { some(obstacles) })
     }
 
     /// Returns a message and a hint if the owner found its data missing, replaced or outdated.
@@ -128,15 +131,15 @@ impl WorkloadStatus {
         let name = &self.name;
         let owner = &data.owner;
         let trouble = data.loss()?;
-        let what = if trouble.kind == DataFault::Lost { "is missing or was replaced" } else { "is not the newest" };
+        let what = if trouble.kind == DataFault::Lost { "is missing or was replaced" } else { "is out of date" };
         let message = format!("its data on {owner} {what}: {}; {}", trouble.reason, data.copy_summary());
         let accept =
-            format!("put the right files on {owner}, and accept them: postroad workload promote {name} {owner}");
+            format!("put the correct files on {owner} and accept them: postroad workload promote {name} {owner}");
         let hint = match data.promotable() {
             Some(_) => {
-                format!("Mount its disk again; or go on from that copy: postroad workload promote {name}; or {accept}")
+                format!("Remount its disk, or continue from that copy: postroad workload promote {name}; or {accept}")
             }
-            None => format!("Mount its disk again; or {accept}"),
+            None => format!("Remount its disk, or {accept}"),
         };
         Some((message, hint + &self.restore_advice()))
     }
@@ -149,7 +152,7 @@ impl WorkloadStatus {
         let name = &self.name;
         let owner = &data.owner;
         let standby = data.standby.as_ref()?;
-        let look = format!("See its copies: postroad workload data {name}");
+        let look = format!("Check its copies: postroad workload data {name}");
         let silent = [owner, standby].into_iter().find(|node| data.is_unreachable(node));
         let trouble = data.trouble_of(owner).or_else(|| data.trouble_of(standby));
         let (cause, hint) = match (silent, trouble, &data.sending) {
@@ -158,21 +161,23 @@ impl WorkloadStatus {
                 String::new(),
                 format!("Bring {standby} back, or replace it: postroad workload set {name} --off {standby} --on NODE"),
             ),
-            _ if data.is_doubted => ("; nothing is sent while its owner is in doubt after a restore".to_owned(), look),
+            _ if data.is_doubted => {
+                ("; copies are paused until its owner is confirmed after the control plane restore".to_owned(), look)
+            }
             _ if let Some(waits) = self.why_copies_wait(standby) => (format!("; {waits}"), look),
             (_, Some(trouble), _) => {
                 let hint = if trouble.kind == DataFault::PauseTooShort {
                     format!("Allow a longer pause: postroad workload set {name} --max-pause 2")
                 } else {
-                    format!("Mend that, and the next copy follows by itself; see them: postroad workload data {name}")
+                    format!("Fix the error, and copying resumes automatically. To check: postroad workload data {name}")
                 };
-                (format!("; {} says: {}", trouble.node, trouble.reason), hint)
+                (format!("; {} reports: {}", trouble.node, trouble.reason), hint)
             }
-            (_, _, Some(sending)) => (format!("; a copy is under way, {}", sending.progress()), look),
+            (_, _, Some(sending)) => (format!("; a copy is in progress, {}", sending.progress()), look),
             _ => (String::new(), look),
         };
         let interval = format::duration(Duration::from_secs(data.copy_every_seconds));
-        Some((format!("it should get a copy every {interval}, but {}{cause}", data.copy_summary()), hint))
+        Some((format!("it should be copied every {interval}, but {}{cause}", data.copy_summary()), hint))
     }
 
     /// Explains how to get a standby if the workload lists other nodes but none of them is a standby.
@@ -182,12 +187,12 @@ impl WorkloadStatus {
         let data = self.data.as_ref().filter(|data| data.standby.is_none() && data.next_standby.is_none())?;
         let name = &self.name;
         let others = || self.candidates.iter().filter(|candidate| candidate.node != data.owner);
-        let another = format!("name another node: postroad workload set {name} --on NODE");
+        let another = format!("add another node: postroad workload set {name} --on NODE");
         let replaced = others().find(|candidate| data.replaced.iter().any(|replaced| replaced.node == candidate.node));
         Some(match (replaced, others().find(|candidate| candidate.is_drained)) {
             (Some(replaced), _) => format!(
-                "Once you need nothing of the old data on {0}, let it get copies: postroad workload data {name} \
-                 --discard {0}; or {another}",
+                "If you no longer need the old data on {0}, discard it so that the node can receive copies: postroad \
+                 workload data {name} --discard {0}; or {another}",
                 replaced.node
             ),
             (None, Some(drained)) => {

@@ -29,8 +29,8 @@ impl WorkloadStatus {
         });
         let obstacles: Vec<String> = obstacles.collect();
         Some(match (obstacles.len(), self.candidates.len()) {
-            (0, 1) => "it may run on no other node".to_owned(),
-            (0, _) => "no other node is free to run it".to_owned(),
+            (0, 1) => "it is not allowed on any other node".to_owned(),
+            (0, _) => "no other node is available to run it".to_owned(),
             _ => some(obstacles),
         })
     }
@@ -72,29 +72,32 @@ impl WorkloadStatus {
             WorkloadState::Running if halted.is_some() => return halted,
             WorkloadState::Running if !self.preparing.is_empty() => {
                 let hosts = self.preparing.iter().map(|(node, why)| format!("{node}: {why}"));
-                return Some(format!("its change waits until the hosts have the images; {}", some(hosts)));
+                return Some(format!("its update is waiting for the hosts to get the images; {}", some(hosts)));
             }
             WorkloadState::Running if slots.clone().next().is_some() => {
                 let old = if self.kind == Some(ContainerKind::Compose) { "container" } else { "slot" };
-                return Some(format!("the old {old} serves until the new one is healthy; {}", some(slots)));
+                return Some(format!("the old {old} keeps serving until the new one is healthy; {}", some(slots)));
             }
             WorkloadState::Running if self.replicas.iter().any(|replica| replica.is_old) => {
                 let old = self.replicas.iter().filter(|replica| replica.is_old).map(|replica| &replica.node);
                 let failure = self.newest_failure(now).map_or_else(String::new, |failure| format!("; {failure}"));
-                return Some(format!("replicas still to be replaced, one after the other: {}{failure}", some(old)));
+                return Some(format!("replicas still to be replaced, one at a time: {}{failure}", some(old)));
             }
             WorkloadState::Running if self.needs_lease() && self.voters.is_empty() => {
-                return Some(format!("one replica remains once the others have stopped{}", self.doubts()));
+                return Some(format!(
+                    "it is scaling down to one replica and waiting for the others to stop{}",
+                    self.doubts()
+                ));
             }
             WorkloadState::Running if self.is_elsewhere() => return self.why_elsewhere(),
             WorkloadState::Running | WorkloadState::Stopped => return None,
-            WorkloadState::Unknown => return Some("the leader was not reached".to_owned()),
+            WorkloadState::Unknown => return Some("the leader is unreachable".to_owned()),
             WorkloadState::Degraded | WorkloadState::Down | WorkloadState::Stopping => {}
         }
         if self.voting() < self.majority() && !self.voters.is_empty() {
             let silent = self.voters.iter().filter(|voter| voter.obstacle.is_some()).map(|voter| &voter.relay);
             return Some(format!(
-                "{} of {} relays vote on it, and {} are needed; missing: {}",
+                "its lease has no quorum: {} of {} relays are voting and {} are required; missing: {}",
                 self.voting(),
                 self.voters.len(),
                 self.majority(),
@@ -106,14 +109,14 @@ impl WorkloadStatus {
         }
         let doubts = self.doubts();
         if (self.needs_lease() || self.is_elsewhere()) && self.voters.is_empty() && !doubts.is_empty() {
-            return Some(format!("it starts once no other replica can still be running{doubts}"));
+            return Some(format!("it will start once all other replicas are known to have stopped{doubts}"));
         }
-        let halted = halted.map_or("", |_| "; its restart has halted");
+        let halted = halted.map_or("", |_| "; its restart was halted");
         let resuming = data.and_then(|data| self.why_resuming(data, now));
         let resuming = resuming.or_else(|| self.why_starting_after_restore(now));
         let cause = resuming.unwrap_or_else(|| self.why_missing(now)) + halted;
         Some(if self.wanted > 1 {
-            format!("{} of {} replicas serve; {cause}", self.serving().count(), self.wanted)
+            format!("{} of {} replicas are serving; {cause}", self.serving().count(), self.wanted)
         } else {
             cause
         })
@@ -123,7 +126,7 @@ impl WorkloadStatus {
     fn why_elsewhere(&self) -> Option<String> {
         let only = self.only_node.as_ref()?;
         if self.serving().any(|replica| replica.node == *only) {
-            return Some(format!("it runs on {only} alone once the other replicas have stopped{}", self.doubts()));
+            return Some(format!("it will run only on {only} once the other replicas have stopped{}", self.doubts()));
         }
         let obstacle = self
             .candidates
@@ -131,14 +134,14 @@ impl WorkloadStatus {
             .find(|candidate| candidate.node == *only)
             .and_then(|candidate| candidate.obstacle.as_ref());
         let obstacle = obstacle.map_or_else(String::new, |obstacle| format!("; {only}: {obstacle}"));
-        Some(format!("it moves to {only} once that node can start it{obstacle}"))
+        Some(format!("it will move to {only} once that node can start it{obstacle}"))
     }
 
     /// Explains where and why the last restart halted, if it did.
     #[doc(hidden)]
     #[must_use]
     pub fn why_restart_halted(&self) -> Option<String> {
-        Some(format!("its restart has halted, since the replica failed{}", self.restart_error.as_ref()?.sentence()))
+        Some(format!("its restart was halted because the replica failed{}", self.restart_error.as_ref()?.sentence()))
     }
 
     /// Describes the progress of adopting the original or giving it back.
@@ -149,14 +152,14 @@ impl WorkloadStatus {
         let host = self.candidates.iter().find(|candidate| candidate.node == *node);
         let what = match original.state {
             AdoptionState::Adopted => return None,
-            AdoptionState::Adopting => format!("{node} is taking over {name}"),
+            AdoptionState::Adopting => format!("{node} is adopting {name}"),
             AdoptionState::Closing | AdoptionState::GivingBack => format!("{node} is giving {name} back"),
         };
         let obstacle = original.obstacle.as_ref().or_else(|| host?.obstacle.as_ref());
         let failure = host.and_then(|host| host.failure.as_ref()).map(|(_, failure)| failure);
         let failure = failure.filter(|_| original.state == AdoptionState::Adopting);
         let votes = (!self.voters.is_empty() && self.voting() < self.majority())
-            .then(|| format!("{} of the {} relays that are needed vote on it", self.voting(), self.majority()));
+            .then(|| format!("only {} of the {} required relays are voting on it", self.voting(), self.majority()));
         Some(match original.problem.as_ref().or(obstacle).or(failure).or(votes.as_ref()) {
             Some(why) => format!("{what}; {why}"),
             None => what,
@@ -202,7 +205,7 @@ impl WorkloadStatus {
         if now.since(*at) > REPLACED_WITHIN && self.replicas.iter().any(|replica| replica.obstacle.is_some()) {
             return None;
         }
-        Some(format!("on {} it stopped {} s ago: {failure}", candidate.node, now.since(*at).as_secs()))
+        Some(format!("it stopped on {} {} s ago: {failure}", candidate.node, now.since(*at).as_secs()))
     }
 
     /// Explains why a replica is missing.
@@ -213,7 +216,7 @@ impl WorkloadStatus {
         if let (Some(next), false) = (&self.next, self.needs_lease()) {
             let silent: Vec<&String> = self.unseen().map(|(node, _)| node).collect();
             if !silent.is_empty() {
-                return format!("{next} gets a new replica unless {} is back soon", some(silent));
+                return format!("a new replica will start on {next} unless {} comes back soon", some(silent));
             }
         }
         if let Some((replica, obstacle)) =
@@ -229,13 +232,13 @@ impl WorkloadStatus {
             return format!("it cannot start yet; {}", some(unprepared));
         }
         if !self.starting.is_empty() {
-            return format!("about to start it: {}", some(&self.starting));
+            return format!("it is about to start on {}", some(&self.starting));
         }
         if let Some(data) = &self.data {
-            return format!("{}, which has its data, is about to start it", data.owner);
+            return format!("it is about to start on {}, which has its data", data.owner);
         }
         if self.candidates.is_empty() {
-            return "no node runs workloads: set run = \"on\" in [workload] of a node's postroad.toml".to_owned();
+            return "no node accepts workloads: set run = \"on\" under [workload] in a node's postroad.toml".to_owned();
         }
         if self.free().next().is_none() {
             let obstacles = self
@@ -244,7 +247,7 @@ impl WorkloadStatus {
             let obstacles: Vec<String> = obstacles.collect();
             let which = if self.replicas.is_empty() { "no node" } else { "no other node" };
             return if obstacles.is_empty() {
-                format!("{which} may run it")
+                format!("{which} is allowed to run it")
             } else {
                 format!("{which} can run it; {}", some(obstacles))
             };

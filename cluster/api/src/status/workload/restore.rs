@@ -195,7 +195,7 @@ impl Moment {
         match &self.node {
             Some(node) => format!("{} on {node}", self.kind.as_str()),
             None if self.is_damaged => format!("damaged {}", self.kind.as_str()),
-            None if self.is_foreign => format!("{} of another cluster", self.kind.as_str()),
+            None if self.is_foreign => format!("{} from another cluster", self.kind.as_str()),
             None => self.kind.as_str().to_owned(),
         }
     }
@@ -207,9 +207,9 @@ impl RestoreStatus {
     pub fn summary(&self) -> String {
         let Self { moment, waits_for, .. } = self;
         match &self.directory {
-            Some(directory) => format!("the moment {moment} is being written to {directory}: {waits_for}"),
-            None if self.has_only_images => format!("the images of the backup {moment} are being loaded: {waits_for}"),
-            None => format!("its data is being restored to the moment {moment}: {waits_for}"),
+            Some(directory) => format!("restore point {moment} is being written to {directory}: {waits_for}"),
+            None if self.has_only_images => format!("the images of backup {moment} are being loaded: {waits_for}"),
+            None => format!("its data is being restored to restore point {moment}: {waits_for}"),
         }
     }
 }
@@ -220,10 +220,10 @@ impl RestoreOutcomeStatus {
     pub fn summary(&self) -> String {
         let Self { moment, node, .. } = self;
         match (&self.failure, &self.directory) {
-            (Some(failure), _) => format!("the restore of the moment {moment} was given up: {failure}"),
-            (None, Some(directory)) => format!("the moment {moment} was written to {directory} on {node}"),
-            (None, None) if self.has_only_images => format!("the images of the backup {moment} were loaded on {node}"),
-            (None, None) => format!("its data was restored to the moment {moment}"),
+            (Some(failure), _) => format!("restoring to restore point {moment} was aborted: {failure}"),
+            (None, Some(directory)) => format!("restore point {moment} was written to {directory} on {node}"),
+            (None, None) if self.has_only_images => format!("the images of backup {moment} were loaded on {node}"),
+            (None, None) => format!("its data was restored to restore point {moment}"),
         }
     }
 }

@@ -77,7 +77,7 @@ impl WorkloadStatus {
         let name = &self.name;
         let part = if self.has_data { "has the data" } else { "backs up the images" };
         let refuse = |why: &str, hint: String| {
-            let message = format!("{host} {part} of {name} and {why}, so nothing can be restored there");
+            let message = format!("cannot restore on {host}, which {part} of {name}, because it {why}");
             Err(Refusal::new(code::DATA_OWNER_UNCERTAIN, message, hint))
         };
         // An owner that was removed from the cluster is no longer one of the workload's hosts, but is still
@@ -85,21 +85,21 @@ impl WorkloadStatus {
         let is_gone = self.data.as_ref().is_some_and(|data| data.is_unreachable(host));
         if is_gone || self.silent_hosts.iter().any(|silent| silent == host) {
             let instead = if !self.has_data {
-                "try again in a minute, when another node has taken over".to_owned()
+                "try again in a minute, after another node has taken over".to_owned()
             } else if self.data.as_ref().is_some_and(|data| data.promotable().is_some()) {
-                format!("make the standby the owner: postroad workload promote {name}, or restore without --to")
+                format!("promote the standby: postroad workload promote {name}, or restore without --to")
             } else {
                 format!(
-                    "replace its host, which also restores the data: postroad recover CLUSTER --off {host}=TARGET. \
-                     Without a new host, remove the workload with --force, and add it under its name on another node, \
-                     which keeps its backups"
+                    "replace its host, which also restores the data: postroad recover CLUSTER --off {host}=TARGET. If \
+                     you have no new host, remove the workload with --force and add it on another node under the same \
+                     name, which keeps its backups"
                 )
             };
-            return refuse("does not answer", format!("Bring {host} back; or {instead}"));
+            return refuse("is unreachable", format!("Bring {host} back, or {instead}"));
         }
         if self.candidates.iter().any(|candidate| candidate.node == host && !candidate.is_reporting) {
             let hint = "Set run = \"on\" under [workload] in its postroad.toml, and restart the node";
-            return refuse("runs no workloads", hint.to_owned());
+            return refuse("does not accept workloads", hint.to_owned());
         }
         Ok(())
     }
@@ -117,14 +117,14 @@ impl WorkloadStatus {
         if self.awaits_restore {
             let name = &self.name;
             return Some(format!(
-                "the only host of its data was lost; restore it on the new one: postroad workload restore {name}; or \
-                 run it on whatever files that has: postroad workload start {name}"
+                "the only host with its data was lost. Restore the data on the new host: postroad workload restore \
+                 {name}. To start it with whatever files that host has instead: postroad workload start {name}"
             ));
         }
         let CleanupStatus { node, failure, .. } = self.half_restored()?;
-        let waits = format!("a restore was interrupted, and it starts once {node} has put the earlier files back");
+        let waits = format!("a restore was interrupted, and it will start once {node} has put the previous files back");
         Some(match failure {
-            Some(failure) => format!("{waits}; {node} says: {failure}"),
+            Some(failure) => format!("{waits}; {node} reports: {failure}"),
             None => waits,
         })
     }
@@ -141,13 +141,13 @@ impl WorkloadStatus {
     /// Why the standby is not receiving copies, if a backup or a restore is the cause.
     pub(super) fn why_copies_wait(&self, standby: &str) -> Option<String> {
         if self.restore.is_some() {
-            return Some("copies wait while its data is being restored".to_owned());
+            return Some("copies are paused while its data is being restored".to_owned());
         }
         let running = self.backup.as_ref()?.running.as_ref()?;
         if running.node != standby {
             return None;
         }
-        Some(format!("copies wait while {standby} backs up the one that it has"))
+        Some(format!("copies are paused while {standby} backs up its current copy"))
     }
 
     /// The text to append to other advice on lost data, if a restore point may exist. A new cluster knows of no
@@ -156,7 +156,7 @@ impl WorkloadStatus {
         if self.kept_copies.is_empty() && self.backup.is_none() {
             return String::new();
         }
-        format!("; or return to a copy or a backup: postroad workload restore {}", self.name)
+        format!("; or restore a copy or a backup: postroad workload restore {}", self.name)
     }
 
     /// The message and hint for an owner whose disk the standby found to be rolled back. The hint offers the two ways
@@ -167,7 +167,7 @@ impl WorkloadStatus {
         let owner = &data.owner;
         let message = format!("its data on {owner} is outdated: {}; {}", data.loss()?.reason, data.copy_summary());
         let hint = format!(
-            "Go on from the standby's newer copy: postroad workload promote {name}; or accept the older files: \
+            "Continue from the standby's newer copy: postroad workload promote {name}; or accept the older files: \
              postroad workload promote {name} {owner}{}",
             self.restore_advice()
         );
@@ -199,12 +199,12 @@ mod tests {
         let ended = |ago: u64| json!({ "moment": "m", "node": "a", "was_writing": true, "ended": NOW.0 - ago });
         let half = json!([{ "node": "a", "is_half_restored": true, "failure": "the disk is full" }]);
         for (more, is_planned, expected) in [
-            (json!({ "restore": writing }), true, "its data is being restored to the moment m: x"),
+            (json!({ "restore": writing }), true, "its data is being restored to restore point m: x"),
             (json!({ "restore": writing, "silent_hosts": ["a"] }), false, "its data is being restored"),
             (json!({ "restore": { "node": "a" } }), false, "a node is about to start it"),
             (json!({ "last_restore": ended(2_000) }), true, "it is starting on a; its data was restored"),
             (json!({ "last_restore": ended(61_000) }), false, "a node is about to start it"),
-            (json!({ "last_restore": ended(2_000), "cleanups": half }), false, "back; a says: the disk is full"),
+            (json!({ "last_restore": ended(2_000), "cleanups": half }), false, "back; a reports: the disk is full"),
         ] {
             let status = workload(&more);
             let reason = status.why(NOW).unwrap();
@@ -219,7 +219,7 @@ mod tests {
         assert_eq!(workload(&sound).check_host_for_restore("a"), Ok(()));
         let with_copy = json!({ "owner": "a", "standby": "b", "copy": {}, "unreachable": ["a"] });
         for (more, expected) in [
-            (json!({ "silent_hosts": ["a"] }), "add it under its name on another node"),
+            (json!({ "silent_hosts": ["a"] }), "add it on another node under the same name"),
             (json!({ "data": with_copy }), "postroad workload promote shop"),
             (json!({}), "under [workload]"),
         ] {
@@ -235,7 +235,7 @@ mod tests {
         let (message, hint) = workload(&json!({ "data": data })).lost_data().unwrap();
         assert!(message.starts_with("its data on a is outdated: so it says"), "{message}");
         assert!(hint.contains("postroad workload promote shop;"), "{hint}");
-        assert!(hint.ends_with("postroad workload promote shop a") && !hint.contains("Mount"), "{hint}");
+        assert!(hint.ends_with("postroad workload promote shop a") && !hint.contains("Remount"), "{hint}");
     }
 
     #[test]
@@ -257,7 +257,7 @@ mod tests {
         for (node, is_said) in [("b", true), ("a", false)] {
             let status = workload(&json!({ "data": data, "backup": { "running": { "node": node } } }));
             let (message, _) = status.stale_copy().unwrap();
-            assert_eq!(message.ends_with("copies wait while b backs up the one that it has"), is_said, "{message}");
+            assert_eq!(message.ends_with("copies are paused while b backs up its current copy"), is_said, "{message}");
         }
     }
 }

@@ -71,18 +71,20 @@ impl RolloutStatus {
         let target = self.target();
         let why = |error: &Option<RolloutError>| error.as_ref().map(RolloutError::sentence).unwrap_or_default();
         let cause = if self.is_manual_rollback {
-            format!("an operator took back revision {revision}")
+            format!("an operator reverted revision {revision}")
         } else {
             format!("revision {revision} failed{}", why(&self.error))
         };
         match self.state {
             RolloutState::Proving if self.error.is_some() => {
-                format!("revision {revision} is tried again, after it failed{}", why(&self.error))
+                format!("retrying revision {revision}, which failed{}", why(&self.error))
             }
-            RolloutState::Proving => format!("revision {revision} is on trial until a replica has stayed healthy"),
-            RolloutState::Replacing => format!("revision {revision} is proven, and the other replicas follow"),
+            RolloutState::Proving => format!("revision {revision} is on trial until a replica stays healthy"),
+            RolloutState::Replacing => {
+                format!("revision {revision} is proven, and the other replicas are being updated")
+            }
             RolloutState::Done => format!("revision {revision} is proven and rolled out"),
-            RolloutState::Failed => format!("{cause}; there is no proven revision to return to"),
+            RolloutState::Failed => format!("{cause}; there is no proven revision to roll back to"),
             RolloutState::RollingBack => format!("{cause}; rolling back to revision {target}"),
             RolloutState::RolledBack => format!("{cause}; rolled back to revision {target}"),
             RolloutState::RollbackFailed => {
@@ -124,11 +126,11 @@ impl ReplicaStatus {
             self.revision.map_or_else(|| "the outgoing revision".to_owned(), |number| format!("revision {number}"));
         match (&self.obstacle, &self.failed_check) {
             _ if self.is_stopping() => format!("{revision} is stopping"),
-            (Some(_), _) => format!("{revision} has started and is not healthy yet"),
-            _ if self.next_slot.is_some() => format!("{revision} serves until its successor is healthy"),
+            (Some(_), _) => format!("{revision} has started but is not healthy yet"),
+            _ if self.next_slot.is_some() => format!("{revision} keeps serving until its replacement is healthy"),
             // For a Compose project, this also reports which other service is still starting.
-            (None, Some(why)) if !self.services.is_empty() => format!("{revision} serves, but {why}"),
-            (None, Some(why)) => format!("{revision} has failed a health check: {why}"),
+            (None, Some(why)) if !self.services.is_empty() => format!("{revision} is serving, but {why}"),
+            (None, Some(why)) => format!("{revision} failed a health check: {why}"),
             (None, None) => format!("{revision} is healthy"),
         }
     }
@@ -140,11 +142,12 @@ impl WorkloadStatus {
     pub fn placements(&self) -> BTreeMap<String, String> {
         let is_candidate = |node: &String| self.candidates.iter().any(|candidate| candidate.node == *node);
         let unreached = self.unreached.iter().filter(|(node, _)| is_candidate(node));
-        let unreached = unreached.map(|(node, why)| (node.clone(), format!("the node gets no changes: {why}")));
+        let unreached =
+            unreached.map(|(node, why)| (node.clone(), format!("the node is not receiving changes: {why}")));
         let starting = self.starting.iter().map(|node| (node.clone(), "a replica is about to start".to_owned()));
         let running = self.replicas.iter().map(|replica| (replica.node.clone(), replica.progress()));
         let command =
-            self.command_node.iter().map(|node| (node.clone(), "the command of --before-rollout runs".to_owned()));
+            self.command_node.iter().map(|node| (node.clone(), "the --before-rollout command is running".to_owned()));
         unreached.chain(starting).chain(running).chain(self.preparing.iter().cloned()).chain(command).collect()
     }
 
@@ -164,11 +167,11 @@ impl WorkloadStatus {
     #[must_use]
     pub fn why_command(&self) -> Option<String> {
         if let Some(node) = &self.command_node {
-            return Some(format!("the command of --before-rollout runs on {node}"));
+            return Some(format!("the --before-rollout command is running on {node}"));
         }
         let error = self.failed_command().filter(|_| self.is_wanted())?.error.as_ref()?;
         let name = &self.name;
-        Some(format!("it has failed{}. Try again: postroad workload retry {name}", error.sentence()))
+        Some(format!("it failed{}. Try again: postroad workload retry {name}", error.sentence()))
     }
 
     /// Returns the latest rollout if it failed and the failure has not been acknowledged.

@@ -13,7 +13,10 @@ impl DataStatus {
         if self.uncopied.is_empty() {
             return None;
         }
-        Some(format!("the copy lacks {}, which became data after the copy was taken", some(&self.uncopied)))
+        Some(format!(
+            "the copy is missing {}, which was added to the workload's data after the copy was taken",
+            some(&self.uncopied)
+        ))
     }
 }
 
@@ -49,11 +52,14 @@ impl WorkloadStatus {
         let name = &self.name;
         let standby = self.data.as_ref()?.promotable()?;
         let hint = if self.why_host_cannot_start(standby).is_some() {
-            format!("Mend that on {standby}, which then checks again by itself: postroad workload show {name}")
+            format!(
+                "Fix the problem on {standby}, which rechecks automatically. To see the result: postroad workload \
+                 show {name}"
+            )
         } else {
-            format!("The next copy mends that. See what it waits for: postroad workload data {name}")
+            format!("The next copy will fix this. Check its progress: postroad workload data {name}")
         };
-        Some((format!("its standby {standby} could not start it after a promotion: {why}"), hint))
+        Some((format!("its standby {standby} would not be able to start it after a promotion: {why}"), hint))
     }
 }
 
@@ -82,9 +88,19 @@ mod tests {
     #[test]
     fn a_standby_that_could_not_start_says_why_and_is_no_successor() {
         for (host, data, why, hint) in [
-            (json!({ "obstacle": "it is getting the images" }), json!({}), "it is getting the images", "Mend that"),
-            (json!({}), json!({ "start_obstacle": "it lacks a key" }), "it lacks a key", "Mend that"),
-            (json!({}), json!({ "uncopied": ["the volume new"] }), "the copy lacks the volume new", "The next copy"),
+            (
+                json!({ "obstacle": "it is getting the images" }),
+                json!({}),
+                "it is getting the images",
+                "Fix the problem",
+            ),
+            (json!({}), json!({ "start_obstacle": "it lacks a key" }), "it lacks a key", "Fix the problem"),
+            (
+                json!({}),
+                json!({ "uncopied": ["the volume new"] }),
+                "the copy is missing the volume new",
+                "The next copy",
+            ),
         ] {
             let status = status(host, data);
             let found = status.unfit_standby().unwrap();

@@ -32,7 +32,7 @@ impl StrayLinkStatus {
     #[must_use]
     pub fn summary(&self) -> String {
         let Self { place, path, target } = self;
-        format!("{path} in {place} is a symbolic link to {target}, and no copy has the files there")
+        format!("{path} in {place} is a symbolic link to {target}, and the files there are not copied")
     }
 
     /// Returns the hint for fixing such a link.
@@ -40,7 +40,7 @@ impl StrayLinkStatus {
     pub fn next_step(workload: &str, has_containers: bool) -> String {
         let flag = if has_containers { "--mount NAME=data" } else { "--data-in DIRECTORY" };
         format!(
-            "Stop the workload and put those files in the place of the link, or have them copied too: postroad \
+            "Stop the workload and replace the link with those files, or include them in the copies: postroad \
              workload set {workload} {flag}"
         )
     }
