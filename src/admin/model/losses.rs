@@ -4,29 +4,35 @@
 use postroad_api::status::workload::{WorkloadStatus, verdict::Verdict};
 use postroad_cluster::printable::some;
 
-/// One line for each failure that would have an effect.
+/// The limit for padding the first column, so that one long list of hosts does not widen every row.
+const FAILURE_COLUMNS_MAX: usize = 40;
+
+/// A table with one line for each failure that would have an effect: the failure, then its effect. Notes come before
+/// and after it. Each line is also complete on its own, because the console and the JSON output list them separately.
 pub fn lines(status: &WorkloadStatus) -> Vec<String> {
     let Some(verdict) = &status.verdict else {
         if !status.is_of_earlier_release() {
             return Vec::new();
         }
-        return vec!["what each loss would do is unknown, since a node of an earlier release has answered".to_owned()];
+        return vec!["no forecast is available, because the responding node runs an older release".to_owned()];
     };
     if let Some(line) = lost_majority(status) {
         return vec![line];
     }
     let mut lines = Vec::new();
     if verdict.awaits_start {
-        lines.push("it has no healthy replica, so the following holds only once it has one".to_owned());
+        lines.push("it has no healthy replica; this forecast only applies once it has one".to_owned());
     }
     for url in &verdict.unserved {
         lines.push(format!("no node is known to serve {url}"));
     }
-    lines.extend(host_lines(status, verdict));
+    let mut rows = host_rows(status, verdict);
     for site in &verdict.sites {
-        lines.push(format!("without the site {} {}", site.name, status.describe(site)));
+        rows.push((format!("if site {} fails:", site.name), status.describe(site)));
     }
-    lines.push(outage_line(status, verdict));
+    rows.push(("if all control node hosts fail:".to_owned(), outage_effect(status, verdict)));
+    let width = rows.iter().map(|(failure, _)| failure.len()).max().unwrap_or_default().min(FAILURE_COLUMNS_MAX);
+    lines.extend(rows.iter().map(|(failure, effect)| format!("{failure:<width$} {effect}")));
     lines.extend(status.advice_on_outage(verdict).map(str::to_owned));
     lines
 }
@@ -38,25 +44,23 @@ fn lost_majority(status: &WorkloadStatus) -> Option<String> {
     if silent.is_empty() || silent.len() * 2 < status.voters.len() {
         return None;
     }
-    Some(format!(
-        "it cannot keep its lease without its voting relays {}, so it stops until they are back",
-        some(silent)
-    ))
+    Some(format!("it stops until the voting relays {} are back, because its lease has lost quorum", some(silent)))
 }
 
 /// Describes losing all control nodes. It lists the replicas on those hosts, so that this is not mistaken for an outage
 /// of only the control plane.
-fn outage_line(status: &WorkloadStatus, verdict: &Verdict) -> String {
+fn outage_effect(status: &WorkloadStatus, verdict: &Verdict) -> String {
     let replicas = match verdict.control_nodes.replicas.as_slice() {
         [] => String::new(),
-        [node] => format!(", and so without its replica on {node},"),
-        nodes => format!(", and so without its replicas on {},", some(nodes)),
+        [node] => format!("its replica on {node} is lost; "),
+        nodes => format!("its replicas on {} are lost; ", some(nodes)),
     };
-    format!("without the hosts of all control nodes{replicas} {}", status.outcome_of_outage(verdict))
+    format!("{replicas}{}", status.outcome_of_outage(verdict))
 }
 
-/// Hosts with the same forecast share a line, because a workload may have hundreds of replicas.
-fn host_lines(status: &WorkloadStatus, verdict: &Verdict) -> Vec<String> {
+/// Returns each failure with its effect. Hosts with the same forecast share a row, because a workload may have hundreds
+/// of replicas.
+fn host_rows(status: &WorkloadStatus, verdict: &Verdict) -> Vec<(String, String)> {
     let mut groups: Vec<(String, Vec<&str>)> = Vec::new();
     for forecast in &verdict.hosts {
         let sentence = status.describe(forecast);
@@ -65,11 +69,16 @@ fn host_lines(status: &WorkloadStatus, verdict: &Verdict) -> Vec<String> {
             None => groups.push((sentence, vec![forecast.place()])),
         }
     }
-    let mut lines = Vec::new();
+    let mut rows = Vec::new();
     for (sentence, places) in groups {
-        let which = if places.len() > 1 { "one of " } else { "" };
-        lines.push(format!("without {which}{} {sentence}", some(places)));
+        let failure = match places.as_slice() {
+            [only] => format!("if {only} fails:"),
+            [first, second] => format!("if {first} or {second} fails:"),
+            several => format!("if one of {} fails:", some(several)),
+        };
+        rows.push((failure, sentence));
     }
-    lines.push("it keeps running without any other single host".to_owned());
-    lines
+    let others = if rows.is_empty() { "if any one host fails:" } else { "if any other host fails:" };
+    rows.push((others.to_owned(), "it keeps running".to_owned()));
+    rows
 }

@@ -10,11 +10,11 @@ use postroad_cluster::{id::Name, printable::some};
 
 /// The verdict if the node does not have the leader's reports.
 #[doc(hidden)]
-pub const UNKNOWN: &str = "What it would survive is unknown while no leader answers.";
+pub const UNKNOWN: &str = "Fault tolerance is unknown, because no leader is reachable.";
 
 /// The verdict if the node's response has no verdicts for its workloads.
-const EARLIER_RELEASE: &str = "The control plane and the relays can lose any one host. What the workloads would \
-                               survive is unknown, since a node of an earlier release has answered.";
+const EARLIER_RELEASE: &str = "The control plane and the relays can survive the loss of any one host. The forecast \
+                               for workloads is unknown, because the responding node runs an older release.";
 
 /// Whether an address is a URL with a host name, which remote clients can use to find it.
 pub fn is_named(address: &str) -> bool {
@@ -31,15 +31,19 @@ pub fn verdict(control: &ControlView, relays: &Relays, workloads: &[WorkloadStat
     }
     let mut lacks = Vec::new();
     if control.voters().any(|voter| takes_control_majority(control, relays, &voter.name)) {
-        lacks.push("the control plane could lose its majority");
+        lacks.push("the control plane could lose quorum");
     }
     if has_relays_on_one_host(relays) {
-        lacks.push("no relay might be left");
+        lacks.push("there might be no relay left");
     }
     if !lacks.is_empty() {
         return (
             false,
-            format!("It cannot lose a host now: {}.{}", lacks.join(", and "), warning_about_voters(workloads)),
+            format!(
+                "No redundancy left: if a host fails, {}.{}",
+                lacks.join(", and "),
+                warning_about_voters(workloads)
+            ),
         );
     }
     if workloads.iter().any(WorkloadStatus::is_of_earlier_release) {
@@ -91,13 +95,13 @@ fn sum_up(workloads: &[WorkloadStatus]) -> (bool, String) {
     };
     let sites = warning_about_sites(&running);
     if down.is_empty() {
-        return (weak.is_empty(), format!("It survives the loss of any one host{exceptions}.{sites}"));
+        return (weak.is_empty(), format!("The cluster can survive the loss of any one host{exceptions}.{sites}"));
     }
     let outage = format!("No healthy replica of {} is known to run", some(down));
     if weak.len() == running.len() {
-        return (false, format!("{outage}, even without a further loss."));
+        return (false, format!("{outage}, even with no further failures."));
     }
-    (false, format!("{outage}. The rest survives the loss of any one host{exceptions}.{sites}"))
+    (false, format!("{outage}. Everything else can survive the loss of any one host{exceptions}.{sites}"))
 }
 
 /// An extra sentence about workloads that would lose their quorum of voters after one more failure, or an empty string.
@@ -193,7 +197,7 @@ mod tests {
             (json!({ "hosts": forecasts("stops", "only-node") }), false, "but api may not: see its note."),
             (json!({ "hosts": forecasts("stops", "of-a-later-release") }), false, "see its note."),
             (json!({ "sites": forecasts("stops", "no-other-node") }), true, "stop api: postroad workload check api"),
-            (Value::Null, false, "a node of an earlier release has answered."),
+            (Value::Null, false, "the responding node runs an older release."),
         ] {
             let (found, sentence) = verdict(&control, &relays, &[workload(&given)]);
             assert!(found == survives && sentence.ends_with(ending), "{given}: {sentence}");
@@ -212,7 +216,7 @@ mod tests {
     #[test]
     fn control_nodes_and_relays_on_one_host_fail_together() {
         for (hosts, ending) in
-            [(["a", "a", "c"], "could lose its majority."), (["a", "a", "a"], "majority, and no relay might be left.")]
+            [(["a", "a", "c"], "could lose quorum."), (["a", "a", "a"], "quorum, and there might be no relay left.")]
         {
             let (control, relays) = fleet(hosts);
             let (survives, sentence) = verdict(&control, &relays, &[]);
@@ -227,7 +231,7 @@ mod tests {
         let workloads = [workload(&json!({ "hosts": [{ "name": "r", "outcome": "stops", "reasons": reasons }] }))];
         control.members[1].live = Some(false);
         let (_, sentence) = verdict(&control, &relays, &workloads);
-        assert!(sentence.contains("majority. The loss of a voting relay could stop api"), "{sentence}");
+        assert!(sentence.contains("quorum. The loss of a voting relay could stop api"), "{sentence}");
         control.members[2].live = Some(false);
         assert_eq!(verdict(&control, &relays, &workloads), (false, UNKNOWN.to_owned()));
     }
@@ -238,9 +242,9 @@ mod tests {
             (json!({ "hosts": forecasts("stops", "only-node") }), Some("runs only on a")),
             (
                 json!({ "hosts": forecasts("stops", "data-on-one-node") }),
-                Some("its data ties it to a; for a standby, add --on NODE"),
+                Some("its data is only on a; to add a standby, use --on NODE"),
             ),
-            (json!({ "hosts": forecasts("taken-over", "no-room") }), Some("no other node has room")),
+            (json!({ "hosts": forecasts("taken-over", "no-room") }), Some("no other node has enough capacity")),
             (json!({ "hosts": forecasts("keeps-serving", "no-room") }), None),
             (json!({ "unserved": ["https://a.org"] }), Some("no node is known to serve its URL")),
         ] {

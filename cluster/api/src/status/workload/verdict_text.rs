@@ -11,7 +11,7 @@ impl WorkloadStatus {
     /// Describes what would happen to the workload if the host of `node` failed now.
     #[must_use]
     pub fn without(&self, node: &str) -> String {
-        let Some(verdict) = &self.verdict else { return "what would happen is unknown".to_owned() };
+        let Some(verdict) = &self.verdict else { return "the effect is unknown".to_owned() };
         let named = verdict.hosts.iter().find(|forecast| forecast.name == node);
         match verdict.for_replica(node).or(named) {
             Some(forecast) => self.describe(forecast),
@@ -36,25 +36,25 @@ impl WorkloadStatus {
         let outcome = match forecast.outcome {
             Outcome::KeepsServing if forecast.successors.is_empty() => "it keeps running".to_owned(),
             Outcome::KeepsServing => {
-                format!("it keeps running, and gets a replacement on {successors} after about {after} s")
+                format!("it keeps running, and a replacement starts on {successors} after about {after} s")
             }
             Outcome::FewerReplicas => "it keeps running with fewer replicas".to_owned(),
-            Outcome::TakenOver => format!("it moves to {successors} after about {after} s"),
+            Outcome::TakenOver => format!("it fails over to {successors} after about {after} s"),
             Outcome::Promoted => {
-                format!("it moves to {successors} by a promotion after about {after} s, {}", self.cost_of_promotion())
+                format!("it fails over to the standby {successors} after about {after} s, {}", self.cost_of_promotion())
             }
-            Outcome::Unreachable => "it runs, but clients cannot reach it".to_owned(),
+            Outcome::Unreachable => "it keeps running, but clients cannot reach it".to_owned(),
             Outcome::Stops if forecast.successors.is_empty() => "it stops".to_owned(),
             Outcome::Stops => format!("it stops until you promote {successors}, {}", self.cost_of_promotion()),
-            Outcome::Unknown => "it has a fate that only a later release knows".to_owned(),
+            Outcome::Unknown => "the effect is unknown to this release".to_owned(),
         };
         // The outcome already says that a promotion is needed.
         if forecast.reasons.iter().all(|reason| *reason == Reason::NeedsPromotion) {
             return outcome;
         }
         let joint = match forecast.outcome {
-            Outcome::FewerReplicas | Outcome::Unreachable => ", since",
-            Outcome::Stops if forecast.successors.is_empty() => ", since",
+            Outcome::FewerReplicas | Outcome::Unreachable => ", because",
+            Outcome::Stops if forecast.successors.is_empty() => ", because",
             _ => ";",
         };
         format!("{outcome}{joint} {}", self.describe_reasons(&forecast.reasons, &forecast.successors))
@@ -77,7 +77,9 @@ impl WorkloadStatus {
     #[must_use]
     pub fn advice_on_outage<'a>(&self, verdict: &'a Verdict) -> Option<&'a str> {
         if self.loses_owner_in_outage(verdict) {
-            return Some("to outlive them, the owner of its data must be on a host without a control node");
+            return Some(
+                "to survive the loss of all control nodes, keep its data on a host that is not a control node",
+            );
         }
         verdict.advice.as_deref()
     }
@@ -92,14 +94,14 @@ impl WorkloadStatus {
     #[must_use]
     pub fn outcome_of_outage(&self, verdict: &Verdict) -> String {
         if self.loses_owner_in_outage(verdict) {
-            return "it stops, since a promotion needs the control nodes".to_owned();
+            return "it stops, because a promotion requires the control nodes".to_owned();
         }
         let loss = &verdict.control_nodes;
         // Skip the obvious reason that no control node would be left.
         if loss.outcome == Outcome::Stops
             && let Some(reason) = loss.reasons.iter().find(|reason| !is_lack_of_leader(reason))
         {
-            return format!("it stops, since {}", self.describe_reason(reason));
+            return format!("it stops, because {}", self.describe_reason(reason));
         }
         let forecast = self.describe(loss);
         let replacement = &verdict.during_outage;
@@ -107,9 +109,9 @@ impl WorkloadStatus {
             forecast
         } else if replacement.nodes.is_empty() {
             let reasons = self.describe_reasons(&replacement.reasons, &replacement.nodes);
-            format!("{forecast}; a replica that is lost meanwhile is not replaced, since {reasons}")
+            format!("{forecast}; a replica that fails during the outage is not replaced, because {reasons}")
         } else {
-            format!("{forecast}; meanwhile it can fail over to {}", some(&replacement.nodes))
+            format!("{forecast}, and can still fail over to {}", some(&replacement.nodes))
         }
     }
 
@@ -118,21 +120,24 @@ impl WorkloadStatus {
     #[must_use]
     pub fn describe_reason(&self, reason: &Reason) -> String {
         match reason {
-            Reason::OnlyNode => "no other node may run it".to_owned(),
+            Reason::OnlyNode => "it is not allowed on any other node".to_owned(),
             Reason::DataOnOneNode => "no other node has its data".to_owned(),
             Reason::TooFewRelays => format!("the cluster has fewer than {VOTERS_MIN} relays"),
             Reason::LevelTooLow => "the cluster's format level is below 3".to_owned(),
             Reason::NoOtherNode => "no other node could run it".to_owned(),
-            Reason::NotReadyYet => "no other node is ready to take it over yet".to_owned(),
+            Reason::NotReadyYet => "no other node is ready to take over yet".to_owned(),
             Reason::TooFewVoters { left, all } => {
-                format!("{left} of {all} voting relays would be left, and it needs {}", all / 2 + 1)
+                format!("its lease would lose quorum ({left} of {all} voting relays left, {} required)", all / 2 + 1)
             }
             Reason::TooFewControlNodes { left, all } => {
-                format!("{left} of {all} control nodes would be left, and a takeover needs {}", all / 2 + 1)
+                format!(
+                    "the control plane would lose quorum ({left} of {all} control nodes left, {} required)",
+                    all / 2 + 1
+                )
             }
-            Reason::NoSpare => "no spare node is ready to step in".to_owned(),
+            Reason::NoSpare => "no spare node is ready to take over".to_owned(),
             Reason::TooFewSpareVoters { left, all } => {
-                format!("{left} of {all} voting relays would be left, and a spare needs {}", all / 2 + 1)
+                format!("a spare would have no quorum ({left} of {all} voting relays left, {} required)", all / 2 + 1)
             }
             Reason::NoCopy => match &self.data {
                 Some(data) => data.copy_summary(),
@@ -142,13 +147,13 @@ impl WorkloadStatus {
             Reason::StandbyUnfit if self.is_standby_drained() => {
                 format!("its standby {} is drained", self.standby_name())
             }
-            Reason::StandbyUnfit => format!("{} could not start it yet", self.standby_name()),
-            Reason::NeedsPromotion => "a takeover needs your promotion".to_owned(),
+            Reason::StandbyUnfit => format!("{} cannot start it yet", self.standby_name()),
+            Reason::NeedsPromotion => "failover requires a manual promotion".to_owned(),
             Reason::CopyTooOld => "a promotion would exceed --max-loss".to_owned(),
-            Reason::NoRoom => "no other node has room".to_owned(),
-            Reason::NoIngress { url } => format!("no node would be left that serves {url}"),
+            Reason::NoRoom => "no other node has enough capacity".to_owned(),
+            Reason::NoIngress { url } => format!("no remaining node would serve {url}"),
             Reason::NoRelay => "no relay would be left to carry their connections".to_owned(),
-            Reason::Unknown => "there is a reason that only a later release knows".to_owned(),
+            Reason::Unknown => "the reason is unknown to this release".to_owned(),
         }
     }
 
@@ -170,11 +175,11 @@ impl WorkloadStatus {
         let place = forecast.place();
         match forecast.reasons.first().unwrap_or(&Reason::Unknown) {
             Reason::OnlyNode | Reason::TooFewRelays => format!("runs only on {place}"),
-            Reason::DataOnOneNode => format!("its data ties it to {place}; for a standby, add --on NODE"),
+            Reason::DataOnOneNode => format!("its data is only on {place}; to add a standby, use --on NODE"),
             Reason::NoOtherNode => "no other node can take over".to_owned(),
             Reason::NotReadyYet => "no other node can take over yet".to_owned(),
-            Reason::TooFewVoters { .. } => format!("too few voters if {place} fails"),
-            Reason::TooFewControlNodes { .. } => format!("too few control nodes if {place} fails"),
+            Reason::TooFewVoters { .. } => format!("its lease loses quorum if {place} fails"),
+            Reason::TooFewControlNodes { .. } => format!("control plane loses quorum if {place} fails"),
             Reason::NoIngress { .. } => format!("only {place} serves its URL"),
             Reason::NoRelay => format!("its clients need the relay on {place}"),
             other => self.describe_reason(other),
@@ -187,10 +192,10 @@ impl WorkloadStatus {
         for reason in reasons {
             sentences.push(match reason {
                 Reason::NoSpare if !successors.is_empty() => {
-                    "no further spare is ready for the rest of its lost replicas".to_owned()
+                    "there are not enough spares to replace all lost replicas".to_owned()
                 }
                 Reason::NoOtherNode if !successors.is_empty() => {
-                    "no further node could run the rest of its lost replicas".to_owned()
+                    "there are not enough nodes to replace all lost replicas".to_owned()
                 }
                 other => self.describe_reason(other),
             });
@@ -200,8 +205,8 @@ impl WorkloadStatus {
 
     fn cost_of_promotion(&self) -> String {
         match self.data.as_ref().and_then(|data| data.copy) {
-            Some(copy) => format!("which loses the last {}", copy.age()),
-            None => "which loses its latest writes".to_owned(),
+            Some(copy) => format!("losing the last {} of writes", copy.age()),
+            None => "losing its latest writes".to_owned(),
         }
     }
 
@@ -252,7 +257,7 @@ mod tests {
         };
         assert_eq!(
             status(&Value::Null, &json!([])).describe(&forecast),
-            "it moves to d after about 20 s; no further spare is ready for the rest of its lost replicas"
+            "it fails over to d after about 20 s; there are not enough spares to replace all lost replicas"
         );
     }
 
@@ -263,13 +268,13 @@ mod tests {
         let verdict = Verdict { control_nodes, ..Verdict::default() };
         assert_eq!(
             status(&Value::Null, &json!([])).describe_outage(&verdict),
-            "it stops, since no spare node is ready to step in"
+            "it stops, because no spare node is ready to take over"
         );
     }
 
     #[test]
     fn a_drained_standby_is_called_drained() {
-        for (is_drained, expected) in [(true, "its standby b is drained"), (false, "b could not start it yet")] {
+        for (is_drained, expected) in [(true, "its standby b is drained"), (false, "b cannot start it yet")] {
             let status = status(&json!({ "standby": "b" }), &json!([{ "node": "b", "is_drained": is_drained }]));
             assert_eq!(status.describe_reason(&Reason::StandbyUnfit), expected);
         }
