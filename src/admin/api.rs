@@ -151,21 +151,21 @@ impl ApiState {
     fn not_promoted(&self) -> Failure {
         let name = &self.context().name;
         let hint = format!(
-            "Run the command on a control node that votes, or on your machine that ran setup. Of two hosts, setup lets \
-             only the first vote. For three votes, add a third from that machine: postroad node add TARGET. Otherwise \
-             promote it here: postroad control promote {name} --authority FILE"
+            "Run the command on a voting control node, or on the machine where you ran setup. With two hosts, setup \
+             makes only the first a voter. To get three voters, add a third host from that machine: postroad node add \
+             TARGET. Or promote this node here: postroad control promote {name} --authority FILE"
         );
-        Failure::refused("NOT_CERTIFIED", format!("{name} has joined as a control node and was not promoted yet"))
+        Failure::refused("NOT_CERTIFIED", format!("{name} joined as a control node but has not been promoted yet"))
             .hint(hint)
     }
 
     fn not_control(&self) -> Failure {
         let name = &self.context().name;
         let addresses: Vec<String> = self.context().stored_identity().controls.into_values().collect();
-        let message = format!("{name} is not a control node, and this command needs one");
-        let mut hint = format!("Run the command on a control node; they are at {}", addresses.join(", "));
+        let message = format!("this command requires a control node, and {name} is not one");
+        let mut hint = format!("Run the command on one of the control nodes: {}", addresses.join(", "));
         if self.control().connections().is_empty() {
-            hint = format!("{hint}. None of them answers {name} now, so first make sure that they run");
+            hint = format!("{hint}. {name} cannot reach any of them, so first check that they are running");
         }
         Failure::refused("NOT_CONTROL", message).hint(hint)
     }
@@ -183,7 +183,7 @@ impl ApiState {
         _ = timeout(ELECTION_TIMEOUT, election).await;
         let warnings = match consensus.read_index().await {
             Ok(_) => Vec::new(),
-            Err(error) => vec![format!("this may be outdated, since the leader did not answer: {error}")],
+            Err(error) => vec![format!("this may be out of date because the leader did not respond: {error}")],
         };
         Ok((consensus.state(), warnings))
     }

@@ -41,7 +41,7 @@ impl SystemAlertSender {
     /// # Errors Fails if an integration is only partly configured, or if an address is invalid.
     pub fn new(config: &Alert) -> Result<Self, Failure> {
         if config.secret_file.is_some() && config.webhook.is_none() {
-            return Err(Failure::refused("ALERT_INCOMPLETE", "alert.secret_file signs nothing without alert.webhook")
+            return Err(Failure::refused("ALERT_INCOMPLETE", "alert.secret_file has no effect without alert.webhook")
                 .hint("Set alert.webhook, or remove alert.secret_file"));
         }
         let heartbeat = config.heartbeat.as_deref().map(|address| Endpoint::new("heartbeat", address)).transpose()?;

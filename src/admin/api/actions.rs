@@ -126,7 +126,7 @@ impl ApiState {
         let name = &self.context().name;
         Err(Failure::refused(
             "CONSOLE_READ_ONLY",
-            format!("the console of {name} is read-only, so its actors cannot be restarted from a console"),
+            format!("cannot restart actors on {name} from a console, because its console is read-only"),
         )
         .hint(format!("Start {name} with console.act = \"on\"")))
     }
@@ -136,8 +136,8 @@ impl ApiState {
     fn status_of_supervised(&self, path: &str) -> Result<Status, Failure> {
         let view = self.context().registry.view(path).ok_or_else(|| self.no_actor(path))?;
         if view.supervisor.is_none() {
-            return Err(Failure::usage(format!("{path} is the root of all actors, so it cannot be restarted alone"))
-                .hint("Replace the whole worker, which keeps its connections: postroad node reload"));
+            return Err(Failure::usage(format!("{path} is the root actor and cannot be restarted on its own"))
+                .hint("Reload the node instead, which keeps its connections open: postroad node reload"));
         }
         Ok(view.status)
     }
@@ -167,14 +167,14 @@ impl ApiState {
         let key = CircuitKey { peer, circuit: CircuitId(circuit) };
         self.relays().open_channel(key, relay).await;
         let socket = &self.relays().socket;
-        let gone = |_| Failure::not_found("CIRCUIT_UNKNOWN", "the circuit has closed meanwhile");
+        let gone = |_| Failure::not_found("CIRCUIT_UNKNOWN", "the circuit has already closed");
         socket.move_to(key, relay, MoveReason::Assigned).map_err(gone)?;
         if socket.status(key).map_err(gone)?.relay == Some(relay) {
             return Ok(data(json!({ "circuit": circuit.to_string(), "relay": relay })));
         }
         let name = self.relays().relay(relay).map_or_else(|| relay.to_string(), |known| known.name.to_string());
-        Err(Failure::refused("RELAY_NO_CANDIDATE", format!("the circuit's probes over {name} are not answered"))
-            .hint(format!("See its state: postroad relay show {name}")))
+        Err(Failure::refused("RELAY_NO_CANDIDATE", format!("the circuit's probes through {name} get no response"))
+            .hint(format!("Check the relay: postroad relay show {name}")))
     }
 
     /// Plans circuit moves that spread flows across the relays, and executes them unless this is a dry run.
@@ -193,7 +193,7 @@ impl ApiState {
             if let Some(failure) = &failure {
                 let one = name(circuit.node);
                 let other = name(circuit.peer);
-                warnings.push(format!("the circuit of {one} and {other} was not moved: {failure}"));
+                warnings.push(format!("could not move the circuit between {one} and {other}: {failure}"));
             }
             told.push(types::CircuitMove {
                 node: name(circuit.node),
@@ -233,7 +233,7 @@ impl ApiState {
         while let Some(Ok((node, answer))) = asking.join_next().await {
             match answer {
                 Ok(_) => retried.push(name(node)),
-                Err(failure) => warnings.push(format!("{} has not retried its moves: {failure}", name(node))),
+                Err(failure) => warnings.push(format!("{} did not retry its moves: {failure}", name(node))),
             }
         }
         retried.stable_sort();
@@ -253,8 +253,8 @@ impl ApiState {
         if relays.list.iter().all(|relay| relay.connected.is_none()) {
             return Err(Failure::from(Refusal::new(
                 code::NO_LEADER,
-                "only the leader knows what the relays carry, and it did not answer",
-                "Try again in a few seconds: postroad control list",
+                "cannot get the relays' traffic, because the leader did not respond",
+                "Try again in a few seconds, or check the control nodes: postroad control list",
             )));
         }
         let ids: BTreeMap<&str, NodeId> = state.nodes.iter().map(|(id, record)| (record.name.as_str(), *id)).collect();

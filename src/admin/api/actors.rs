@@ -40,7 +40,7 @@ impl ApiState {
         let view = directory.view(path).ok_or_else(|| {
             let known = directory.inspect();
             let paths = known.iter().map(|view| view.path.as_str());
-            unknown("ACTOR_UNKNOWN", "actor", path, paths, "See them all: GET /api/actors")
+            unknown("ACTOR_UNKNOWN", "actor", path, paths, "List the actors: GET /api/actors")
         })?;
         let state = directory.state(path);
         let journal = directory.journal(path, JOURNAL_SHOWN);
@@ -110,7 +110,7 @@ impl ApiState {
         let rows = self.context().registry.rows(1);
         let paths = rows.iter().map(|row| &*row.path);
         let hint =
-            format!("List them: postroad top --limit 100; others are on other nodes than {}", self.context().name);
+            format!("List the actors: postroad top --limit 100. Only those on {} are included", self.context().name);
         unknown("ACTOR_UNKNOWN", "actor", path, paths, &hint)
     }
 }

@@ -39,7 +39,7 @@ impl ApiState {
         if self.consensus().is_err() {
             let page = if call.forwarded { None } else { self.of_control("/api/console/alerts").await };
             return page.unwrap_or_else(|| {
-                Err(Failure::unreachable("no control node answers, and only control nodes know the alerts")
+                Err(Failure::unreachable("cannot list alerts, because no control node is reachable")
                     .hint("To see this node's own problems: postroad status"))
             });
         }
@@ -47,8 +47,10 @@ impl ApiState {
             return Ok(page);
         }
         let alerts = self.alerts()?;
-        let warning =
-            alerts.integrations.is_none().then_some("the leader did not answer, so failed deliveries are not shown");
+        let warning = alerts
+            .integrations
+            .is_none()
+            .then_some("failed deliveries are not shown, because the leader did not respond");
         Ok(endpoint::ALERTS_PAGE.answer(&alerts).warn(warning.map(str::to_owned)))
     }
 
@@ -60,7 +62,7 @@ impl ApiState {
     async fn alerts_of_leader(&self, _: &ApiRequest) -> ApiResult {
         let alerts = self.alerts()?;
         if alerts.integrations.is_none() {
-            return Err(Failure::unreachable("this node does not lead"));
+            return Err(Failure::unreachable("this node is not the leader"));
         }
         Ok(endpoint::ALERTS_OF_LEADER.answer(&alerts))
     }
@@ -70,9 +72,11 @@ impl ApiState {
         self.consensus()?;
         let tests = self.node.components().alert.test().await;
         if tests.is_empty() {
-            let message = format!("{} has no integration that could notify people of problems", self.context().name);
-            return Err(Failure::refused("ALERT_NOT_CONFIGURED", message)
-                .hint("Set one in [alert] of its postroad.toml and reload it; see postroad config example"));
+            let message = format!("{} has no alert integration configured", self.context().name);
+            return Err(Failure::refused("ALERT_NOT_CONFIGURED", message).hint(
+                "Configure one under [alert] in its postroad.toml and reload the node. For the keys: postroad config \
+                 example",
+            ));
         }
         Ok(endpoint::ALERT_TEST.answer(&tests))
     }

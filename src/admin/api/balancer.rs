@@ -96,7 +96,7 @@ impl ApiState {
         let rows = self.roles().into_iter().map(|role| own(&context.name, &role, databases(&role))).collect();
         Ok((
             rows,
-            vec!["these are only this node's balancers; run the command on a control node to see all".to_owned()],
+            vec!["showing only this node's balancers; run the command on a control node to see all of them".to_owned()],
         ))
     }
 
@@ -135,7 +135,7 @@ impl ApiState {
         for id in &wanted.without {
             if spec.databases.remove(id).is_none() {
                 let known = spec.databases.keys().map(String::as_str);
-                let hint = format!("See them: postroad balancer show {name}");
+                let hint = format!("List them: postroad balancer show {name}");
                 return Err(unknown("DATABASE_UNKNOWN", "database node", id, known, &hint));
             }
         }
@@ -144,7 +144,7 @@ impl ApiState {
             if !spec.on.remove(&node) {
                 let node = state.nodes.get(&node).map_or_else(|| node.to_string(), |record| record.name.to_string());
                 return Err(Failure::refused("BALANCER_NOT_ASSIGNED", format!("{node} does not run {name}"))
-                    .hint(format!("See which nodes do: postroad balancer show {name}")));
+                    .hint(format!("List the nodes that run it: postroad balancer show {name}")));
             }
         }
         spec.on.extend(nodes(&state, &wanted.on)?);
@@ -176,5 +176,5 @@ fn balancer_of<'a>(state: &'a ClusterState, name: &str) -> Result<(&'a Name, &'a
 }
 
 fn missing<'a>(name: &str, names: impl IntoIterator<Item = &'a str>) -> Failure {
-    unknown("BALANCER_UNKNOWN", "balancer", name, names, "See them all: postroad balancer list")
+    unknown("BALANCER_UNKNOWN", "balancer", name, names, "List the balancers: postroad balancer list")
 }

@@ -31,8 +31,8 @@ impl ApiState {
         }
         let page = if call.forwarded { None } else { self.of_control(&call.path).await };
         page.unwrap_or_else(|| {
-            Err(Failure::unreachable("no control node answers, and only control nodes know all certificates")
-                .hint("Ingress nodes keep the certificates that they have. See this node's state: postroad status"))
+            Err(Failure::unreachable("cannot list all certificates, because no control node is reachable")
+                .hint("Ingress nodes keep using their current certificates. Check this node: postroad status"))
         })
     }
 
@@ -55,7 +55,7 @@ impl ApiState {
     async fn certificate_enable(&self, call: &ApiRequest) -> ApiResult {
         let CertificateEnable { directory, roots_base64, agree_terms } = call.read(endpoint::CERTIFICATE_ENABLE)?;
         if !agree_terms {
-            return Err(Failure::usage("the authority issues certificates only to those who agree to its terms")
+            return Err(Failure::usage("the certificate authority requires you to accept its terms of service")
                 .hint("Read its terms of service, and then add --agree-terms"));
         }
         let roots = roots_base64.iter().map(|root| BASE64.decode(root.as_bytes())).collect::<Result<_, _>>();

@@ -40,7 +40,7 @@ impl ApiState {
         let start = call.read(endpoint::COMMAND_START)?;
         let Some(upgrade) = call.upgrade.clone().filter(|_| !start.command.is_empty()) else {
             let protocol = CommandStart::PROTOCOL;
-            return Err(Failure::usage(format!("this needs a command, and the header Upgrade: {protocol}")));
+            return Err(Failure::usage(format!("the request requires a command and the header Upgrade: {protocol}")));
         };
         // Open the tunnel first, so that the audit log never lists a command that could not have run.
         let (node, tunnel) = self.tunnel_to(&start.node).await?;
@@ -57,11 +57,11 @@ impl ApiState {
         let Some(upgrade) = call.upgrade.clone().filter(|_| image.is_valid() && image.upstream.is_none()) else {
             let protocol = CommandStart::PROTOCOL;
             return Err(Failure::usage(format!(
-                "this needs a valid image without an upstream, and the header Upgrade: {protocol}"
+                "the request requires a valid image without an upstream, and the header Upgrade: {protocol}"
             )));
         };
         let (node, tunnel) = self.tunnel_to(&node).await?;
-        tracing::info!(%workload, %node, image = image.reference, digest = image.digest, "an image is being pushed");
+        tracing::info!(%workload, %node, image = image.reference, digest = image.digest, "receiving an image push");
         self.join(upgrade, Frame::Push(image), tunnel);
         Ok(Output::default())
     }

@@ -40,15 +40,16 @@ pub(super) fn wait(call: &ApiRequest) -> Result<Duration, Failure> {
     }
     let seconds = text.parse::<u64>().map_err(|_| {
         let shown: String = text.chars().take(20).collect();
-        Failure::usage(format!("wait is {shown:?}, which is not a number of seconds")).hint("Use up to 30, as ?wait=30")
+        Failure::usage(format!("wait must be a number of seconds, not {shown:?}"))
+            .hint("The maximum is 30, for example ?wait=30")
     })?;
     Ok(WAIT_MAX.min(Duration::from_secs(seconds)))
 }
 
 /// The error for too many waiting requests.
 pub(super) fn full() -> Failure {
-    let message = format!("{WAITING_MAX} requests wait for a change already");
-    Failure::new(Kind::Unreachable, "TOO_MANY_WAIT", message).hint("Ask without ?wait=, or another node")
+    let message = format!("{WAITING_MAX} requests are already waiting for a change");
+    Failure::new(Kind::Unreachable, "TOO_MANY_WAIT", message).hint("Retry without ?wait=, or use another node")
 }
 
 /// Calls `look` after each `change`, until the response no longer matches the `known` tags or the wait times out.

@@ -141,7 +141,7 @@ async fn part_of<T: DeserializeOwned>(service: &ControlService, node: NodeId, pa
         if body.len() > PAGE_PART_BYTES_MAX {
             return Err(Refusal::new(
                 code::OTHER,
-                format!("it answered with {}", format::bytes(body.len() as u64)),
+                format!("it responded with {}", format::bytes(body.len() as u64)),
                 "",
             ));
         }
@@ -250,14 +250,16 @@ impl ApiState {
             Err(refusal) => {
                 let reason = refusal.message;
                 let Some((at, page)) = self.cache.recall(address) else {
-                    let message =
-                        format!("{name} does not answer, and there is no earlier copy of this page: {reason}");
+                    let message = format!("{name} is unreachable, and this page is not cached: {reason}");
                     return Err(Failure::new(Kind::Unreachable, code::NODE_SILENT, message)
-                        .hint("Check that the node runs and reaches a control node. The overview shows when it last answered")
+                        .hint(
+                            "Check that the node is running and can reach a control node. The overview shows when it \
+                             last responded",
+                        )
                         .details(serde_json::json!({ "node": name, "silent": true })));
                 };
                 let age = format::duration(now.duration_since(at));
-                let warning = format!("{name} does not answer; this is its page from {age} ago ({reason})");
+                let warning = format!("{name} is unreachable; showing its page from {age} ago ({reason})");
                 Ok(Output { data: page, ..Output::default() }.warn([warning]))
             }
         }
@@ -285,7 +287,7 @@ impl ApiState {
                 "node",
                 name,
                 names,
-                "Only control nodes know all nodes. Check that one is connected: postroad status",
+                "Only control nodes can list all nodes. Check that one is connected: postroad status",
             )
         })
     }
@@ -397,7 +399,7 @@ impl ApiState {
                 Err(refusal) => {
                     self.cache.note(context.me, context.now(), Ok(self.stats().await));
                     let warning = format!(
-                        "no control node answers, so this is what {} knows by itself: {}",
+                        "no control node is reachable, so this is only the local view of {}: {}",
                         context.name, refusal.message
                     );
                     return Ok(endpoint::OVERVIEW_PAGE.answer(&self.own_overview().await).warn([warning]));

@@ -93,8 +93,8 @@ impl ApiState {
         }
         // The operator may switch the other control nodes off next.
         let warning = (!secret_keys::fetch_missing(self.control()).await).then(|| {
-            "this control node does not have all keys of secrets yet; keep the others running until postroad status \
-             here shows no problem"
+            "this control node does not have all the secret encryption keys yet; keep the other control nodes running \
+             until postroad status on this node shows no problems"
                 .to_owned()
         });
         Ok(data(types::Promoted { certified, voted, ..self.promoted() }).warn(warning))
@@ -122,14 +122,14 @@ impl ApiState {
             if !record.roles.contains(&Role::Control) {
                 let name = &record.name;
                 return Err(Failure::refused("ROLE_MISSING", format!("{name} is not a control node")).hint(format!(
-                    "Make it one: postroad node role {name} control --authority FILE; or invite one: postroad token \
-                         create --role control"
+                    "Make it a control node: postroad node role {name} control --authority FILE. Or invite a new one: \
+                     postroad token create --role control"
                 )));
             }
         }
         let shown: String = wanted.chars().take(80).collect();
         let message = format!(
-            "control node {shown} must be promoted on its own host, and this is {}: its keys never leave its host",
+            "control node {shown} must be promoted on its own host, not on {}, because its keys never leave that host",
             me.name
         );
         Err(Failure::refused("CONTROL_OTHER_HOST", message)
@@ -143,7 +143,7 @@ impl ApiState {
         while self.control().group().is_none_or(|group| !group.state().nodes.contains_key(&me)) {
             if Instant::now() >= deadline {
                 return Err(Failure::unreachable("this control node has not received the leader's log yet")
-                    .hint("Check that UDP reaches the address that it advertises: postroad status"));
+                    .hint("Check that its advertised address is reachable over UDP: postroad status"));
             }
             sleep(PAUSE).await;
         }
@@ -171,7 +171,7 @@ impl ApiState {
     async fn voter_remove(&self, call: &ApiRequest) -> ApiResult {
         let (state, _) = self.state().await?;
         let (node, record) = subject(&state, call, false)?;
-        check_control(record, "See the control nodes: postroad control list")?;
+        check_control(record, "List the control nodes: postroad control list")?;
         self.change(call, Change::Demote(node)).await?;
         Ok(data(json!({ "node": record.name, "id": node })))
     }
@@ -179,7 +179,7 @@ impl ApiState {
     async fn control_remove(&self, call: &ApiRequest) -> ApiResult {
         let (state, _) = self.state().await?;
         let (node, record) = subject(&state, call, true)?;
-        check_control(record, &format!("To take it out of the cluster: postroad node remove {}", record.name))?;
+        check_control(record, &format!("To remove it from the cluster: postroad node remove {}", record.name))?;
         if call.filters().get("force") == "yes" {
             self.remove_control_forced(call, node).await?;
         } else {
@@ -296,12 +296,12 @@ impl ApiState {
         match self.control().client.ask(leader, &request, FORWARD_TIMEOUT).await {
             Ok(ControlResponse::Api { status, body }) => exchange::parse(status, &body).map(drop),
             Ok(ControlResponse::Refused(refused)) => Err(refused.into()),
-            Ok(_) => Err(Failure::failed("ANSWER_MALFORMED", format!("{leader} sent an unexpected answer"))),
+            Ok(_) => Err(Failure::failed("ANSWER_MALFORMED", format!("{leader} sent an unexpected response"))),
             Err(reason) => {
                 if let Some(removed) = reason.removal() {
                     return Err(removed.into());
                 }
-                let message = format!("the leader {leader} did not answer: {reason}");
+                let message = format!("the leader {leader} did not respond: {reason}");
                 Err(Failure::unreachable(message).hint("The request may still succeed: check postroad control list"))
             }
         }
@@ -323,8 +323,8 @@ fn subject<'a>(
 
 fn node_by_id(state: &ClusterState, node: NodeId) -> Result<(NodeId, &NodeRecord), Failure> {
     state.nodes.get(&node).map(|record| (node, record)).ok_or_else(|| {
-        Failure::not_found(code::NODE_UNKNOWN, format!("the node with the id {node} is no longer a member"))
-            .hint("See them all: postroad node list")
+        Failure::not_found(code::NODE_UNKNOWN, format!("node {node} is no longer a member of the cluster"))
+            .hint("List the nodes: postroad node list")
     })
 }
 
@@ -344,8 +344,8 @@ fn check_control(record: &NodeRecord, hint: &str) -> Result<(), Failure> {
 fn not_leader() -> Failure {
     Failure::from(Refusal::new(
         code::NO_LEADER,
-        "the control nodes have no leader with a majority",
-        "Check that more than half of them run and reach each other: postroad control list",
+        "the control plane has no leader with a quorum",
+        "Check that a majority of the control nodes are running and can reach each other: postroad control list",
     ))
 }
 

@@ -57,11 +57,11 @@ fn refusal(key: &DeployKey, what: &str, hint: &str) -> Failure {
     Failure::refused(code::NOT_ALLOWED.as_str(), printable(&message)).hint(hint)
 }
 
-const BY_AN_OPERATOR: &str = "Run the command with an operator's login";
+const BY_AN_OPERATOR: &str = "Run the command as an operator";
 
 fn out_of_bounds(key: &DeployKey) -> Failure {
     let what = format!(
-        "may only deploy images to {}, follow that, roll it back and read logs",
+        "may only deploy images to {}, watch and roll back those deployments, and read logs",
         some(key.workloads.iter().map(Name::as_str))
     );
     refusal(key, &what, BY_AN_OPERATOR)
@@ -92,7 +92,7 @@ impl ApiState {
                 .ok_or_else(|| {
                     refusal(
                         key,
-                        "may only use other versions of its workloads' images, and add no mount",
+                        "may only use other versions of its workloads' images, and may not add mounts",
                         BY_AN_OPERATOR,
                     )
                 });
@@ -123,14 +123,14 @@ impl ApiState {
             if set.definition_base64.is_some() {
                 let what = format!("may only change images, and the project's files differ from those of {name}");
                 let hint = format!(
-                    "Deploy the image alone: postroad workload set {name} --image IMAGE. Other changes need an \
-                     operator's login"
+                    "Deploy only the image: postroad workload set {name} --image IMAGE. Other changes require an \
+                     operator"
                 );
                 return Err(refusal(key, &what, &hint));
             }
             // This ensures that the cluster only applies the change to the version that was checked here.
             if set.changed != record.changed.0 {
-                let message = format!("the workload {name} was changed meanwhile");
+                let message = format!("workload {name} was changed concurrently");
                 return Err(Failure::refused(code::WORKLOAD_CHANGED.as_str(), message).hint("Run the command again"));
             }
             (set.spec, format!("deploy to {name}"))
@@ -139,7 +139,7 @@ impl ApiState {
             let number = call.read(endpoint::WORKLOAD_ROLLBACK)?.revision.or_else(|| history.rollback_target());
             let Some(revision) = history.revisions.iter().find(|revision| Some(revision.number) == number) else {
                 let message = format!("workload {name} has no such earlier revision");
-                let hint = format!("See its revisions: postroad workload history {name}");
+                let hint = format!("List its revisions: postroad workload history {name}");
                 return Err(Failure::refused(code::WORKLOAD_NO_PROVEN_REVISION.as_str(), message).hint(hint));
             };
             // Pin the revision, because the default may change before the request is executed.
@@ -163,25 +163,26 @@ impl ApiState {
         };
         let changes = rules::changes(&present, &wanted);
         if !changes.is_empty() {
-            let what = format!("may only give {name} other versions of its images, and this changes {}", some(changes));
+            let what =
+                format!("may only change the image versions of {name}, but this request changes {}", some(changes));
             return Err(refusal(key, &what, BY_AN_OPERATOR));
         }
         let others = state.workloads.workloads.iter().filter(|(other, _)| *other != name);
         let revisions = others.flat_map(|(_, other)| other.history().revisions.clone());
         let foreign: Vec<_> = revisions.filter_map(|revision| revision.template.program.containers).collect();
         if let Some(reference) = rules::borrowed_image(&present, &wanted, &foreign) {
-            return Err(refusal(key, &format!("names another workload's image as {reference}"), BY_AN_OPERATOR));
+            return Err(refusal(key, &format!("may not use another workload's image as {reference}"), BY_AN_OPERATOR));
         }
         if let Some(access) = self.host_access(&state, &present).await {
-            let what = format!("cannot deploy to {name}, since a new image would have access to the host: {access}");
-            return Err(refusal(key, &what, "Deploy with an operator's login, or take that access away"));
+            let what = format!("cannot deploy to {name}, because a new image would have access to the host: {access}");
+            return Err(refusal(key, &what, "Deploy as an operator, or remove that access"));
         }
         Ok(what + &rules::new_images(&present, &wanted))
     }
 
     /// Describes a workload's access to its host, if it has any. An unreadable definition counts as access.
     async fn host_access(&self, state: &ClusterState, spec: &WorkloadSpec) -> Option<String> {
-        let Some(containers) = &spec.containers else { return Some("it is a process of the host".to_owned()) };
+        let Some(containers) = &spec.containers else { return Some("it runs directly on the host".to_owned()) };
         if let Some(access) = rules::recorded_access(containers) {
             return Some(access);
         }

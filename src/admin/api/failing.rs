@@ -50,7 +50,7 @@ pub async fn answer_waiting_commands(path: &Path, cause: &Failure) {
     let Ok(Some(listener)) = socket::claim(path) else { return };
     let reason = cause.message.lines().next().unwrap_or_default();
     let failure = Failure::failed("NODE_FAILED", format!("the node's worker keeps failing: {reason}"))
-        .hint("Remove the cause on the node's host. The node then starts by itself within 15 s");
+        .hint("Fix the cause on the node's host. The node then starts automatically within 15 s");
     // Read the body, because a client that is still sending would not receive the response.
     let app = Router::new().fallback(move |uri: Uri, _body: Bytes| ready(answer(&uri, &failure)));
     let server = axum::serve(listener, app).with_graceful_shutdown(sleep(ACCEPT_TIME));

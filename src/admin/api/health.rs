@@ -41,8 +41,8 @@ impl ApiState {
             let address = format!("/api/console/health?{}", call.query);
             let page = if call.forwarded { None } else { self.of_control(&address).await };
             return page.unwrap_or_else(|| {
-                Err(Failure::unreachable("no control node answers, and only control nodes know all servers")
-                    .hint("To see the routes that this node knows: postroad health route list"))
+                Err(Failure::unreachable("cannot list all servers, because no control node is reachable")
+                    .hint("To see the routes known to this node: postroad health route list"))
             });
         };
         if let Some(mesh) = self.judged(with_past) {
@@ -52,8 +52,7 @@ impl ApiState {
         {
             return Ok(page);
         }
-        let warning = "the leader did not answer: these are the states that the cluster last agreed on, without the \
-                       latest probe results";
+        let warning = "the leader did not respond; showing the last committed states, without the latest probe results";
         let page = self.mark_if_stale(endpoint::HEALTH_PAGE.answer(&self.mesh(consensus, with_past)));
         Ok(page.warn([warning.to_owned()]))
     }
@@ -72,7 +71,7 @@ impl ApiState {
     async fn judged_health(&self, call: &ApiRequest) -> ApiResult {
         let mesh = self.judged(call.filters().get("past") == "1");
         mesh.map(|mesh| self.mark_if_stale(endpoint::JUDGED_HEALTH.answer(&mesh)))
-            .ok_or_else(|| Failure::unreachable("this node does not lead"))
+            .ok_or_else(|| Failure::unreachable("this node is not the leader"))
     }
 
     fn judged(&self, with_past: bool) -> Option<Mesh> {

@@ -36,10 +36,13 @@ impl ApiState {
     async fn host_list(&self, call: &ApiRequest) -> ApiResult {
         let (state, warnings) = self.state().await?;
         let Some(facts) = self.settled_facts().await else {
-            let message = "only the leader knows the hosts, and it did not answer";
-            return Err(
-                Refusal::new(code::NO_LEADER, message, "Try again in a few seconds: postroad control list").into()
-            );
+            let message = "cannot list the hosts, because the leader did not respond";
+            return Err(Refusal::new(
+                code::NO_LEADER,
+                message,
+                "Try again in a few seconds, or check the control nodes: postroad control list",
+            )
+            .into());
         };
         let mut hosts = Vec::new();
         for (id, record) in &state.nodes {

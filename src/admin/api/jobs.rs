@@ -64,10 +64,13 @@ impl ApiState {
             heard.all(|(_, report)| report.workloads.engine != Some(EngineReport::default()))
         };
         let Some(facts) = self.facts_when(has_asked_engines).await else {
-            let message = "only the leader knows the hosts' engines, and it did not answer";
-            return Err(
-                Refusal::new(code::NO_LEADER, message, "Try again in a few seconds: postroad control list").into()
-            );
+            let message = "cannot list the hosts' container engines, because the leader did not respond";
+            return Err(Refusal::new(
+                code::NO_LEADER,
+                message,
+                "Try again in a few seconds, or check the control nodes: postroad control list",
+            )
+            .into());
         };
         let hosts = state.nodes.iter().filter_map(|(id, record)| {
             let engine = match facts.reports.get(id).map(|report| &report.workloads) {
@@ -99,7 +102,7 @@ impl ApiState {
         if let Task::Exec { workload, command, timeout_seconds, .. } = &task {
             if command.is_empty() || !(1..=Task::EXEC_SECONDS_MAX).contains(timeout_seconds) {
                 let max = Task::EXEC_SECONDS_MAX;
-                return Err(Failure::usage(format!("exec needs a command, and a timeout from 1 to {max} s")));
+                return Err(Failure::usage(format!("exec requires a command and a timeout between 1 and {max} s")));
             }
             self.note_command(workload, node, command).await?;
         }
@@ -166,7 +169,7 @@ impl ApiState {
             }
             Task::Storage(StorageTask::Measure(wanted)) => {
                 let no_host = || {
-                    Failure::failed("STORAGE_FAILED", "it runs no workloads")
+                    Failure::failed("STORAGE_FAILED", "it does not accept workloads")
                         .hint("Set run under [workload] in its postroad.toml, and restart the node")
                 };
                 let measuring = workloads.data_host().ok_or_else(no_host)?.measure(wanted);
@@ -198,7 +201,7 @@ impl ApiState {
                 Box::pin(async move {
                     let output = running.await.map_err(|error| {
                         Failure::failed("EXEC_FAILED", error.message)
-                            .hint(format!("See its replicas: postroad workload show {workload}"))
+                            .hint(format!("List its replicas: postroad workload show {workload}"))
                     })?;
                     let encoded = |text: String| SecretValue::new(text.into_bytes()).to_base64();
                     Ok(json!(ExecResult {
@@ -219,7 +222,7 @@ async fn list_backups(workloads: Arc<Workloads>, workload: Name) -> Result<Value
 
 fn describe_snapshots(snapshots: Result<Vec<Snapshot>, BackupError>) -> Result<Value, Failure> {
     let snapshots = snapshots.map_err(|error| {
-        let hint = "See how the backups have gone: postroad backups list";
+        let hint = "Check the backups: postroad backups list";
         let failure = Failure::from(Refusal::new(code::BACKUP_REPOSITORY, error.reason, hint));
         failure.details(json!({ "cause": BackupFault::from(error.cause) }))
     })?;
@@ -236,7 +239,7 @@ fn of_engine<T: Serialize>(call: impl Future<Output = Result<T, EngineError>> + 
 }
 
 pub(super) fn no_engine() -> Failure {
-    Failure::refused("NO_ENGINE", "its configuration names no container engine")
+    Failure::refused("NO_ENGINE", "it has no container engine configured")
         .hint("Set engine under [workload] in its postroad.toml, and restart the node")
 }
 
@@ -250,7 +253,7 @@ fn storage_failed(error: EngineError) -> Failure {
 
 fn not_pinned(error: EngineError) -> Failure {
     Failure::failed("IMAGE_NOT_PINNED", error.message)
-        .hint("Check the image's name, or build or pull it on a host of the workload")
+        .hint("Check the image's name, or build or pull it on one of the workload's hosts")
 }
 
 /// Formats a command as one audit log line, with a marker if it was truncated.

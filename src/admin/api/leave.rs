@@ -46,7 +46,7 @@ impl ApiState {
         let name = &self.context().name;
         Err(Refusal::new(
             code::NODE_HAS_WORKLOADS,
-            format!("the workload {workload} runs on {name}"),
+            format!("workload {workload} is running on {name}"),
             format!("Move its replicas first, on a control node: postroad node drain {name}"),
         ))
     }
@@ -61,8 +61,8 @@ impl ApiState {
                 return failure;
             }
             failure.hint(
-                "Try again once a control node answers; if the node is removed already, stop it and run postroad \
-                 leave --forget",
+                "Try again when a control node is reachable. If the node was already removed, stop it and run: \
+                 postroad leave --forget",
             )
         })
     }

@@ -67,7 +67,7 @@ impl ApiState {
     /// Lists the known links, with warnings. A control node knows all links, and other nodes only know their own.
     async fn links(&self) -> Result<(Vec<types::Link>, Vec<String>), Failure> {
         if self.consensus().is_err() {
-            let warning = "these are only this node's links; run the command on a control node to see all";
+            let warning = "showing only this node's links; run the command on a control node to see all of them";
             return Ok((self.own_links(), vec![warning.to_owned()]));
         }
         let (state, warnings) = self.state().await?;
@@ -153,7 +153,7 @@ impl ApiState {
                 let answer = json!({ "id": link, "name": name, "generation": generation });
                 Ok(data(answer).warn(warnings))
             }
-            _ => Err(Failure::failed("ANSWER_MALFORMED", "the cluster's answer is not about a link")),
+            _ => Err(Failure::failed("ANSWER_MALFORMED", "the cluster's response does not describe a link")),
         }
     }
 
@@ -162,9 +162,7 @@ impl ApiState {
     async fn link_set(&self, call: &ApiRequest) -> ApiResult {
         let wanted = call.read(endpoint::LINK_SET)?;
         if wanted == types::LinkSet::default() {
-            return Err(Failure::usage(
-                "there is nothing to change: give from, no_from, to, address, spread or reserved",
-            ));
+            return Err(Failure::usage("nothing to change: specify from, no_from, to, address, spread or reserved"));
         }
         let name = call.parameter.as_str();
         let (state, _) = self.state().await?;
@@ -240,13 +238,13 @@ fn resolve_consumers(
         let (node, _) = node_of(state, &name)?;
         if consumers.insert(node, listen).is_some() {
             return Err(Failure::usage(format!(
-                "{name} is named twice, but a node can have only one address for a link"
+                "{name} is listed twice, but a node can have only one address for a link"
             )));
         }
     }
     let mut warnings = Vec::new();
     if has_replaced_localhost {
-        let warning = "the cluster is at format level 1, so localhost is taken as 127.0.0.1 alone, without ::1";
+        let warning = "localhost means only 127.0.0.1, not ::1, because the cluster is at format level 1";
         warnings.push(warning.to_owned());
     }
     Ok((consumers, warnings))
@@ -291,7 +289,7 @@ impl ApiState {
             let message =
                 format!("{} does not listen for {name}, and only a listening node can test the link", context.name);
             return Err(Failure::refused("LINK_NOT_CONSUMED", message).hint(format!(
-                "Run the test on a listening node; to see them, on a control node: postroad link show {name}"
+                "Run the test on a listening node. To list them, run this on a control node: postroad link show {name}"
             )));
         };
         if view.target == context.me {
@@ -301,19 +299,22 @@ impl ApiState {
             );
         }
         if !(1..=30).contains(&wanted.seconds) {
-            return Err(Failure::usage(format!("a test takes 1 to 30 s, not {}", wanted.seconds)));
+            return Err(Failure::usage(format!(
+                "the test duration must be between 1 and 30 s, not {}",
+                wanted.seconds
+            )));
         }
         let Ok(_only_test) = self.link_test.try_lock() else {
             return Err(Failure::refused(
                 "LINK_TEST_RUNNING",
-                "another test is running, and two tests would disturb each other",
+                "another test is running, and concurrent tests would skew the results",
             )
-            .hint("Try again afterwards: each part takes 30 s at most"));
+            .hint("Try again when it has finished. Each phase takes at most 30 s"));
         };
         let duration = Duration::from_secs(wanted.seconds.into());
         let failed = |reason: LinkTestError| {
             Failure::failed("LINK_TEST_FAILED", format!("the test of {name} failed: {reason}"))
-                .hint("See the state of the link: postroad status")
+                .hint("Check the link: postroad status")
         };
         let measured = match wanted.kind.as_str() {
             "latency" => link_test::latency(self.relays(), *link, duration).await.map(data).map_err(failed),
@@ -326,5 +327,5 @@ impl ApiState {
 }
 
 fn unknown_link<'a>(name: &str, names: impl IntoIterator<Item = &'a str>) -> Failure {
-    unknown("LINK_UNKNOWN", "link", name, names, "See them all: postroad link list")
+    unknown("LINK_UNKNOWN", "link", name, names, "List the links: postroad link list")
 }

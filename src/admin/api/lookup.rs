@@ -58,18 +58,18 @@ fn find<'a, Id: Copy + Display, Record>(
     }
     if let Some((_, record)) = records.iter().find(|(id, _)| id.to_string() == text) {
         let message = format!(
-            "no {noun} is named {text}; ids are not accepted here, because a present or removed {noun} has a name \
-             like an id"
+            "no {noun} is named {text}; IDs are not accepted here, because a current or removed {noun} has a name \
+             that looks like an ID"
         );
         return Err(
-            Failure::not_found(code, message).hint(format!("The {noun} with that id is named {}", name(record)))
+            Failure::not_found(code, message).hint(format!("The {noun} with that ID is named {}", name(record)))
         );
     }
     // Do not suggest a similar name for a removed record. That would invite running the command on the wrong record.
     if was_removed(state, text) {
-        let message = format!("there is no {noun} {text:?}, because it was removed");
-        return Err(Failure::not_found(code, message).hint("See when, and by whom: postroad audit"));
+        let message = format!("{noun} {text:?} was removed");
+        return Err(Failure::not_found(code, message).hint("See who removed it and when: postroad audit"));
     }
     let names = records.values().map(|record| name(record).as_str());
-    Err(unknown(code, noun, text, names, &format!("See them all: postroad {noun} list")))
+    Err(unknown(code, noun, text, names, &format!("List them: postroad {noun} list")))
 }

@@ -48,14 +48,14 @@ impl ApiState {
             return Ok(page);
         }
         let report = media.balancer_report().filter(|_| !call.forwarded).ok_or_else(|| {
-            Failure::unreachable("no leader answers, and only the leader knows all media balancers")
+            Failure::unreachable("cannot list all media balancers, because no leader is reachable")
                 .hint("See why: postroad status")
         })?;
         let status =
             own_status(context.name.clone(), report, media.balancer.routing().table().cloned(), context.wall());
         Ok(endpoint::MEDIA_PAGE
             .answer(&status)
-            .warn([format!("no leader answers, so this is only what the balancer on {} knows", context.name)]))
+            .warn([format!("no leader is reachable, so this is only the view of the balancer on {}", context.name)]))
     }
 
     /// Returns the agent's status to another control node, if this node is the leader.
@@ -63,20 +63,20 @@ impl ApiState {
         let status = self.node.components().media.agent_status();
         status
             .map(|status| endpoint::AGENT_STATUS.answer(&status))
-            .ok_or_else(|| Failure::unreachable("this node does not lead"))
+            .ok_or_else(|| Failure::unreachable("this node is not the leader"))
     }
 
     async fn media_current(&self, _: &ApiRequest) -> ApiResult {
         let (state, warnings) = self.state().await?;
         let current = state.media.current().ok_or_else(|| {
             let hint = "For a template: postroad balancer example --media";
-            Refusal::new(code::MEDIA_VERSION_UNKNOWN, "no media table was published yet", hint)
+            Refusal::new(code::MEDIA_VERSION_UNKNOWN, "no media table has been published yet", hint)
         })?;
         Ok(endpoint::MEDIA_CURRENT.answer(&MediaVersion::from(current)).warn(warnings))
     }
 
     async fn media_version(&self, call: &ApiRequest) -> ApiResult {
-        let number = call.parameter.parse().map_err(|_| Failure::usage("a version must be a whole number"))?;
+        let number = call.parameter.parse().map_err(|_| Failure::usage("the version must be an integer"))?;
         let (state, warnings) = self.state().await?;
         Ok(endpoint::MEDIA_VERSION.answer(&MediaVersion::from(state.media.get(Version(number))?)).warn(warnings))
     }
@@ -100,8 +100,8 @@ impl ApiState {
             Outcome::Done { version } if version <= after.version => {
                 Ok(endpoint::MEDIA_PUBLISH.answer(&change(&before.media, &after.media, version)).warn(warnings))
             }
-            _ => Err(Failure::timed_out("the leader has accepted the table, and has not answered since")
-                .hint("See what is in force: postroad media history")),
+            _ => Err(Failure::timed_out("the leader accepted the table, but then stopped responding")
+                .hint("Check which table is active: postroad media history")),
         }
     }
 }

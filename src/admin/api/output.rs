@@ -47,11 +47,11 @@ impl ApiState {
                 earlier: timed.earlier,
             })),
             Ok(None) => {
-                Err(Failure::not_found("LOGS_ABSENT", format!("no replica of {name} has written anything on {node}"))
+                Err(Failure::not_found("LOGS_ABSENT", format!("no replica of {name} has written any logs on {node}"))
                     .hint(format!("See where it runs: postroad workload show {name}")))
             }
             Err(error) => Err(Failure::failed("LOGS_UNREADABLE", format!("{node} could not read the logs: {error}"))
-                .hint("Check the disk of its data directory")),
+                .hint("Check the disk that holds its data directory")),
         }
     }
 }

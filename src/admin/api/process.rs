@@ -23,7 +23,7 @@ impl ApiState {
     /// Returns the supervisor's last report, which includes the latest reloads.
     async fn process_show(&self, _: &ApiRequest) -> ApiResult {
         let Some(report) = worker::report() else {
-            let message = "another program has started this node, so it has no supervisor";
+            let message = "this node has no supervisor, because another program started it";
             return Err(Failure::failed("NO_SUPERVISOR", message));
         };
         Ok(data(report))

@@ -48,7 +48,7 @@ fn latest_restore(state: &ClusterState) -> Result<&Restore, Failure> {
     state
         .restore
         .as_deref()
-        .ok_or_else(|| Failure::not_found("NOT_RESTORED", "this cluster was never restored from a backup"))
+        .ok_or_else(|| Failure::not_found("NOT_RESTORED", "this cluster has never been restored from a backup"))
 }
 
 fn report(state: &ClusterState, restore: &Restore, facts: Option<&LeaderFacts>) -> RestoreReport {
@@ -57,7 +57,8 @@ fn report(state: &ClusterState, restore: &Restore, facts: Option<&LeaderFacts>) 
         is_kept: false,
         subject: format!("workload {name}"),
         what: format!(
-            "was removed or got other voters, and is stopped. If no replica runs: postroad workload start {name}"
+            "is stopped, because it was removed or its voters changed. If no replica is running, start it: postroad \
+             workload start {name}"
         ),
     });
     let names = |wanted: &dyn Fn(NodeId) -> bool| -> Vec<String> {
@@ -90,9 +91,9 @@ impl ApiState {
     async fn backup(&self, _: &ApiRequest) -> ApiResult {
         let (_, mut warnings) = self.state().await?;
         let (backup, lacking) = Backup::take(self.control()).await?;
-        warnings.extend(lacking.iter().map(|name| format!("the backup lacks a value of the secret {name}")));
+        warnings.extend(lacking.iter().map(|name| format!("the backup is missing a value of secret {name}")));
         let node = self.context();
-        tracing::info!(version = %backup.state.version, "a backup was taken");
+        tracing::info!(version = %backup.state.version, "backup created");
         let document = backup.to_document(node);
         Ok(endpoint::BACKUP.answer(&document).warn(warnings))
     }
@@ -122,20 +123,20 @@ impl ApiState {
     async fn nodes_off(&self, call: &ApiRequest) -> ApiResult {
         let wanted = call.read(endpoint::NODES_OFF)?;
         if wanted.nodes.is_empty() {
-            return Err(Failure::usage("no node is named"));
+            return Err(Failure::usage("no node was specified"));
         }
         let (state, _) = self.state().await?;
         let Some(facts) = self.settled_facts().await else {
-            let message = "only a leader can tell whether those hosts answer, and there is none";
-            return Err(Refusal::new(code::NO_LEADER, message, "See the control nodes: postroad control list").into());
+            let message = "cannot verify that those hosts are off, because there is no leader";
+            return Err(Refusal::new(code::NO_LEADER, message, "Check the control nodes: postroad control list").into());
         };
         let mut nodes = BTreeSet::new();
         for name in &wanted.nodes {
             let (node, record) = node_of(&state, name)?;
             let follows = facts.control.members.iter().any(|member| member.id == node && member.live == Some(true));
             if facts.hears(node) || follows {
-                let message = format!("{} answers the leader, so its host is not off", record.name);
-                let hint = "Switch it off, and run the same command again";
+                let message = format!("{} is still responding to the leader, so its host is not off", record.name);
+                let hint = "Power it off, and run the same command again";
                 return Err(Refusal::new(code::RECOVERY_REFUSED, message, hint).into());
             }
             nodes.insert(node);
@@ -202,7 +203,7 @@ impl ApiState {
             return Ok(());
         }
         let message =
-            format!("{name} has reported within the last 15 s and has no problem, so it needs no re-enrolment");
+            format!("{name} does not need to be re-enrolled: it reported within the last 15 s and has no problems");
         Err(Failure::refused("REENROLL_NOT_NEEDED", message).hint("To replace its key anyway, add --force"))
     }
 

@@ -46,7 +46,7 @@ impl ApiState {
         let relays = &found.relays().list;
         let relay = pick(name, relays.iter().map(|relay| (relay.id, relay.name.as_str(), relay))).ok_or_else(|| {
             let names = relays.iter().map(|relay| relay.name.as_str());
-            unknown("RELAY_UNKNOWN", "relay", name, names, "See them all: postroad relay list")
+            unknown("RELAY_UNKNOWN", "relay", name, names, "List the relays: postroad relay list")
         })?;
         let shared = found.relays().shared.iter().filter(|pair| pair.one == relay.name || pair.other == relay.name);
         let shares = shared.cloned().collect();
@@ -63,7 +63,7 @@ impl ApiState {
         let (id, record) = node_of(&state, name)?;
         if !record.roles.contains(&Role::Relay) {
             return Err(Failure::refused(code::ROLE_MISSING, format!("{} is not a relay", record.name))
-                .hint("See the relays: postroad relay list"));
+                .hint("List the relays: postroad relay list"));
         }
         let found = self.status().await;
         let relay = found.relays().list.iter().find(|relay| relay.id == id).cloned();
@@ -77,7 +77,8 @@ impl ApiState {
         self.propose(Action::RelayDrain { relay: id, draining: true }).await?;
         let connected = before.as_ref().and_then(|relay| relay.connected);
         if connected == Some(false) {
-            warnings.push(format!("{name} is not connected to the control nodes: it drains as soon as it reconnects"));
+            warnings
+                .push(format!("{name} is not connected to the control nodes; it will drain as soon as it reconnects"));
         }
         let changed = before.is_none_or(|relay| relay.drain.is_none());
         Ok(endpoint::RELAY_DRAIN
@@ -111,10 +112,13 @@ impl ApiState {
         let (state, warnings) = self.state().await?;
         let (id, record) = node_of(&state, &call.parameter)?;
         let Some(facts) = self.settled_facts().await else {
-            let message = "only the leader knows what the relay carries, and it did not answer";
-            return Err(
-                Refusal::new(code::NO_LEADER, message, "Try again in a few seconds: postroad control list").into()
-            );
+            let message = "cannot get the relay's traffic, because the leader did not respond";
+            return Err(Refusal::new(
+                code::NO_LEADER,
+                message,
+                "Try again in a few seconds, or check the control nodes: postroad control list",
+            )
+            .into());
         };
         let now = self.context().wall();
         let heard = facts.silent_ms.get(&id).map(|ms| now.before(Duration::from_millis(*ms)));
@@ -144,8 +148,11 @@ impl ApiState {
     async fn renew_here(&self, _: &ApiRequest) -> ApiResult {
         let name = &self.context().name;
         let certificate = renewal::renew_now(self.control()).await.map_err(|reason| {
-            Failure::failed("CERTIFICATE_RENEWAL_FAILED", format!("{name} has no new certificate: {reason}"))
-                .hint("It must reach a promoted control node. See which there are: postroad control list")
+            Failure::failed(
+                "CERTIFICATE_RENEWAL_FAILED",
+                format!("could not renew the certificate of {name}: {reason}"),
+            )
+            .hint("It must be able to reach a promoted control node. List them: postroad control list")
         })?;
         Ok(endpoint::RENEW_HERE.answer(&types::RelayRenewed { name: name.clone(), expires: certificate.expires }))
     }
@@ -156,16 +163,18 @@ impl ApiState {
         match relay {
             Some(relay) if relay.connected == Some(true) => Ok((id, relay, warnings)),
             Some(Relay { connected: Some(false), .. }) => {
-                let message = format!("{verb} needs the relay, and {name} is not connected to the control nodes");
+                let message = format!(
+                    "{verb} requires a connection to the relay, but {name} is not connected to the control nodes"
+                );
                 Err(Failure::refused(code::RELAY_NOT_CONNECTED, message).hint(format!(
-                    "See whether it runs, and how to start it: postroad status, on {name}. If it runs already, see why: \
-                     postroad relay show {name}"
+                    "Run postroad status on {name} to see whether it is running and how to start it. If it is \
+                     running, find the cause: postroad relay show {name}"
                 )))
             }
             _ => Err(Failure::unreachable(format!(
-                "it is unknown whether {name} is connected: the leader did not answer"
+                "cannot tell whether {name} is connected, because the leader did not respond"
             ))
-            .hint("Try again in a few seconds: postroad control list")),
+            .hint("Try again in a few seconds, or check the control nodes: postroad control list")),
         }
     }
 }

@@ -28,7 +28,7 @@ pub(super) const ROUTES: &[Route] = &[
 ];
 
 fn id_of(call: &ApiRequest) -> Result<Digest, Failure> {
-    call.parameter.parse().map_err(|why| Failure::usage(format!("the id of the archive is invalid: {why}")))
+    call.parameter.parse().map_err(|why| Failure::usage(format!("the archive ID is invalid: {why}")))
 }
 
 impl ApiState {

@@ -101,7 +101,7 @@ impl ApiState {
         let configured = self.ask_standing(id, &RoleChange::new(role, None)).await?.advertised;
         if let Some((given, own)) = wanted.advertise.as_ref().zip(configured.as_ref()).filter(|(a, b)| a != b) {
             let message = format!("the configuration of {name} sets relay.advertised to {own}, not to {given}");
-            return Err(Failure::usage(message).hint("Leave out --advertise, or change that key"));
+            return Err(Failure::usage(message).hint("Omit --advertise, or change that key"));
         }
         let advertised = wanted.advertise.clone().or(configured).filter(|_| role != Role::Node);
         state.check_new_role(id, role, advertised.as_deref())?;
@@ -112,7 +112,7 @@ impl ApiState {
         let members = self.consensus()?.status();
         if present == Role::Control && role != Role::Control && members.voters.contains_key(&id) {
             if !secret_keys::fetch_missing(self.control()).await {
-                return Ok("this control node to get the keys of all secrets".to_owned());
+                return Ok("this control node to get all the secret encryption keys".to_owned());
             }
             self.change(call, Change::Demote(id)).await?;
         } else if present != Role::Control && members.learners.contains_key(&id) {
@@ -133,7 +133,7 @@ impl ApiState {
     async fn relay_waits_for(&self, state: &ClusterState, id: NodeId) -> Result<Option<String>, Failure> {
         // A relay that just replaced its worker is briefly missing from the reports.
         let facts = self.facts_when(|facts| state.check_orphans(id, &heard_reports(facts)).is_ok()).await;
-        let Some(facts) = facts else { return Ok(Some("the leader to answer".to_owned())) };
+        let Some(facts) = facts else { return Ok(Some("the leader to respond".to_owned())) };
         let reports = heard_reports(&facts);
         let record = state.node(id)?;
         state.check_orphans(id, &reports)?;
@@ -168,7 +168,7 @@ impl ApiState {
             progress.waits_for = standing.waits_for(name, role);
         } else if role != Role::Node && !record.ready {
             let address = record.advertised.as_deref().unwrap_or_default();
-            progress.waits_for = Some(format!("another node to reach {name} at {address}, by UDP or TCP"));
+            progress.waits_for = Some(format!("another node to reach {name} at {address}, over UDP or TCP"));
         } else if role != Role::Control && (votes || members.learners.contains_key(&id)) {
             progress.waits_for = Some(format!("the leader to forget {name} as a control node"));
         } else if standing.to_certify.is_some() {
@@ -184,7 +184,7 @@ impl ApiState {
         let body = json!(wanted).to_string().into_bytes();
         let (status, body) = self.service()?.act_with_body(node, "/api/role".to_owned(), body).await?;
         serde_json::from_value(exchange::parse(status, &body)?.data)
-            .map_err(|_| Failure::failed("ANSWER_MALFORMED", format!("{node} sent an unexpected answer")))
+            .map_err(|_| Failure::failed("ANSWER_MALFORMED", format!("{node} sent an unexpected response")))
     }
 
     /// Reports this node's progress toward a role, and accepts the certificate for a new control node.

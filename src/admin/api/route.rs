@@ -114,7 +114,7 @@ fn no_route(call: &ApiRequest) -> Failure {
     let method = &call.method;
     let path = &call.path;
     Failure::usage(format!("{} {method} {path}", compat::NO_ROUTE))
-        .hint("Check that the command and the node are of the same release")
+        .hint("Check that the command and the node run the same release")
 }
 
 #[cfg(test)]

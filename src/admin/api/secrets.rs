@@ -44,13 +44,15 @@ impl ApiState {
         let set = secrets::set(self.control(), &name, &value).await?;
         let (state, mut warnings) = self.state().await?;
         if state.restore.as_ref().is_some_and(|restore| !restore.is_accepted) {
-            let warning = "nodes from before the restore get no new value until its report is accepted: postroad \
-                           control restore-report";
+            let warning = "nodes from before the restore will not receive the new value until you accept the restore \
+                           report: postroad control restore-report";
             warnings.push(warning.to_owned());
         }
         if state.version < set.entry {
-            let message = format!("the secret {name} was set, but this node cannot tell which rollouts that has begun");
-            return Err(Failure::unreachable(message).hint("Run the command again: the same value changes nothing"));
+            let message = format!("secret {name} was set, but this node cannot tell which rollouts the change started");
+            return Err(
+                Failure::unreachable(message).hint("Run the command again. Setting the same value twice is safe")
+            );
         }
         let mut rollouts = Vec::new();
         let mut stopped = Vec::new();
@@ -77,7 +79,7 @@ impl ApiState {
         let (state, _) = self.state().await?;
         let names = || state.workloads.secrets.0.keys();
         let Some(name) = names().find(|name| name.as_str() == call.parameter) else {
-            let hint = "See them all: postroad secret list";
+            let hint = "List the secrets: postroad secret list";
             return Err(unknown("SECRET_UNKNOWN", "secret", &call.parameter, names().map(Name::as_str), hint));
         };
         let action = WorkloadAction::Secret(SecretAction::Remove { name: name.clone() });

@@ -82,7 +82,7 @@ const _: () = assert!(2 * FLEET_OBSERVATION_EVERY <= REMEMBERED_CHECKS, "no answ
 /// forwarding node already started one.
 async fn followed(core: &ApiState, call: ApiRequest) -> ApiResult {
     let late = || {
-        Err(Failure::timed_out(format!("the node did not answer within {} s", REQUEST_TIMEOUT.as_secs()))
+        Err(Failure::timed_out(format!("the node did not respond within {} s", REQUEST_TIMEOUT.as_secs()))
             .hint("The request may still succeed: check postroad status before you try again"))
     };
     if call.method == "GET" {
@@ -342,7 +342,7 @@ impl ConsoleApi {
                 "the cluster did not commit the audit entry within {} s",
                 REQUEST_TIMEOUT.as_secs()
             ))
-            .hint("Nothing was done; see postroad status"))
+            .hint("Nothing was changed. Check the cluster: postroad status"))
         })
     }
 

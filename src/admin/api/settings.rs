@@ -34,7 +34,7 @@ fn row(state: &ClusterState, known: &SettingInfo) -> types::Setting {
 fn find(name: &str) -> Result<&'static SettingInfo, Failure> {
     setting::ALL.iter().find(|known| known.name == setting::stored_name(name)).ok_or_else(|| {
         let names = setting::ALL.iter().map(|known| setting::shown_name(known.name));
-        unknown("SETTING_UNKNOWN", "setting", name, names, "See them all: postroad setting list")
+        unknown("SETTING_UNKNOWN", "setting", name, names, "List the settings: postroad setting list")
     })
 }
 
@@ -57,8 +57,9 @@ impl ApiState {
         let known = find(name)?;
         let (state, _) = self.state().await?;
         let before = setting::value(&state.settings, known);
-        let setting = Setting::parse(name, &wanted.value)
-            .map_err(|message| Failure::refused("SETTING_OUT_OF_BOUNDS", message).hint(format!("It stays {before}")))?;
+        let setting = Setting::parse(name, &wanted.value).map_err(|message| {
+            Failure::refused("SETTING_OUT_OF_BOUNDS", message).hint(format!("The value is still {before}"))
+        })?;
         self.propose(Action::SettingSet { setting }).await?;
         Ok(endpoint::SETTING_SET.answer(&types::SettingChange {
             name: known.name.to_owned(),

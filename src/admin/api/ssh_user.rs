@@ -57,7 +57,7 @@ impl SshChange {
             Ok::<_, Failure>(())
         };
         if !matches!(timeout(NOTE_TIMEOUT, noted).await, Ok(Ok(()))) {
-            tracing::warn!("the audit may lack the user of that request");
+            tracing::warn!("the audit log may not show the user of this request");
         }
     }
 }

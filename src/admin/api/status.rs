@@ -95,7 +95,7 @@ impl ApiState {
         let page = timeout(FACTS_TIMEOUT, self.of_control("/api/console/problems")).await.ok().flatten();
         let fleet = page.and_then(Result::ok).and_then(|page| tolerant::known::<Vec<Problem>>(&page.data).ok());
         let Some(fleet) = fleet else {
-            let warning = "no control node has reported the cluster's state, so this is only this node's own view";
+            let warning = "showing only this node's local view, because no control node has reported the cluster state";
             return (status, Some(warning.to_owned()));
         };
         status.add_problems(fleet);
@@ -150,7 +150,7 @@ impl ApiState {
         let facts = find(self.control(), &self.seen);
         facts
             .map(|facts| endpoint::LEADER.answer(&facts))
-            .ok_or_else(|| Failure::unreachable("this node does not lead"))
+            .ok_or_else(|| Failure::unreachable("this node is not the leader"))
     }
 
     /// Gets the leader's facts on any control node. Returns `None` if the leader does not respond.

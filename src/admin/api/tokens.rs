@@ -138,8 +138,8 @@ impl ApiState {
         let id = call.parameter.as_str();
         let number = id.strip_prefix("token-").and_then(|number| number.parse().ok());
         let token = number.map(TokenId).ok_or_else(|| {
-            Failure::usage(format!("{id:?} is not a token's id, such as token-123"))
-                .hint("See them all: postroad token list")
+            Failure::usage(format!("{id:?} is not a token ID, such as token-123"))
+                .hint("List the tokens: postroad token list")
         })?;
         self.propose(Action::TokenRevoke { token }).await?;
         Ok(data(json!({ "id": id })))

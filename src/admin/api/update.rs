@@ -65,12 +65,12 @@ impl ApiState {
         let Ok(consensus) = self.consensus() else {
             let page = if call.forwarded { None } else { self.of_control("/api/console/updates").await };
             return page.unwrap_or_else(|| {
-                Err(Failure::unreachable("no control node answers, and only control nodes know the update")
+                Err(Failure::unreachable("cannot get the update status, because no control node is reachable")
                     .hint("To see this node's own problems: postroad status"))
             });
         };
         let is_current = matches!(timeout(PAGE_TIMEOUT, consensus.read_index()).await, Ok(Ok(_)));
-        let warning = (!is_current).then(|| "this may be outdated, since the leader did not answer".to_owned());
+        let warning = (!is_current).then(|| "this may be out of date because the leader did not respond".to_owned());
         Ok(endpoint::UPDATE_PAGE.answer(&self.update_status(&consensus.state(), is_current).await).warn(warning))
     }
 
@@ -82,8 +82,8 @@ impl ApiState {
                 && !self.fleet_of(state, facts).awaits_sessions()
         };
         let Some(facts) = self.facts_when(is_complete).await else {
-            let hint = "Start the control nodes that are down; to see them: postroad control list";
-            let found = "the leader did not answer, and only the leader knows what the nodes run";
+            let hint = "Start the control nodes that are down. To list them: postroad control list";
+            let found = "cannot get the nodes' releases, because the leader did not respond";
             return Err(Refusal::new(code::NO_LEADER, found, hint).into());
         };
         Ok(self.fleet_of(state, &facts))
@@ -122,7 +122,7 @@ impl ApiState {
         };
         match self.update_refusal(&state, start(batch.unwrap_or(1))) {
             Some(refusal) if refusal.code == code::LEVEL_TOO_LOW => {
-                let hint = "Upgrade every node by hand this once, then: postroad node raise-level";
+                let hint = "Upgrade every node manually this one time, then run: postroad node raise-level";
                 return Err(Failure::from(refusal).hint(hint));
             }
             Some(refusal) => return Err(refusal.into()),
@@ -151,8 +151,7 @@ impl ApiState {
         self.propose(Action::Capability(action.into())).await?;
         let (state, warnings) = self.state().await?;
         let unchanged = state.updates.run.as_ref().filter(|run| !run.is_active() && state.updates == before.updates);
-        let unchanged =
-            unchanged.map(|run| format!("nothing has changed, because {} had stopped already", run.title()));
+        let unchanged = unchanged.map(|run| format!("nothing changed, because {} had already stopped", run.title()));
         Ok(endpoint::UPDATE_START.answer(&self.update_status(&state, true).await).warn(warnings).warn(unchanged))
     }
 

@@ -71,9 +71,9 @@ impl ApiState {
     async fn page_of_control(&self, call: &ApiRequest) -> ApiResult {
         let page = if call.forwarded { None } else { self.of_control(&call.path).await };
         page.unwrap_or_else(|| {
-            Err(Failure::unreachable("no control node answers, and only control nodes know all workloads").hint(
-                "Replicas keep running, but one with a lease needs a majority of its voting relays. To see this \
-                 host's output: postroad workload logs NAME",
+            Err(Failure::unreachable("cannot list all workloads, because no control node is reachable").hint(
+                "Replicas keep running, but a replica with a lease needs a majority of its voting relays. To see this \
+                 host's logs: postroad workload logs NAME",
             ))
         })
     }
@@ -178,8 +178,8 @@ impl ApiState {
         let (state, _) = self.state().await?;
         let (name, record) = find(&state, &call.parameter)?;
         let Some(revision) = wanted.revision.or_else(|| record.history().rollback_target()) else {
-            let message = format!("workload {name} has no earlier proven revision to return to");
-            let hint = format!("See its revisions: postroad workload history {name}");
+            let message = format!("workload {name} has no earlier proven revision to roll back to");
+            let hint = format!("List its revisions: postroad workload history {name}");
             return Err(Refusal::new(code::WORKLOAD_NO_PROVEN_REVISION, message, hint).into());
         };
         self.change_workload(WorkloadAction::Rollback { name: name.clone(), revision }, name).await
@@ -213,7 +213,7 @@ impl ApiState {
         let spec = Box::new(spec);
         let action = match (definition_base64, original.map(Box::new)) {
             (None, None) => WorkloadAction::Put { name: name.clone(), spec, changed },
-            (None, Some(_)) => return Err(Failure::usage("an original needs definition_base64")),
+            (None, Some(_)) => return Err(Failure::usage("an original requires definition_base64")),
             (Some(text), original) => {
                 let definition = secrets::seal(self.control(), &definition(text)?).await?;
                 WorkloadAction::Define { name: name.clone(), spec, changed, definition, original }
@@ -279,8 +279,8 @@ impl ApiState {
         let node = &original.node;
         let message = format!("{node} cannot give {} back now: {obstacle}; nothing was changed", original.name);
         Err(Failure::refused("AVAILABILITY_NODE_UNFIT", message).hint(format!(
-            "Repeat the command once {node} and its engine work; or end the failover on another node: postroad \
-             workload disable {name} --on NODE"
+            "Try again when {node} and its container engine are working. Or disable failover and keep the workload on \
+             another node: postroad workload disable {name} --on NODE"
         )))
     }
 
@@ -316,7 +316,7 @@ impl ApiState {
         for status in workloads.iter().filter(|status| is_new && status.state != WorkloadState::Stopping) {
             if let Some(why) = status.why_immovable(now) {
                 let name = &status.name;
-                let message = format!("workload {name} cannot leave {}; {why}", record.name);
+                let message = format!("workload {name} cannot be moved off {}; {why}", record.name);
                 let hint =
                     format!("See why: postroad workload check {name}; or stop it: postroad workload stop {name}");
                 return Err(Failure::refused("AVAILABILITY_NO_SPARE", message).hint(hint));
@@ -447,6 +447,6 @@ pub(super) fn find<'a>(state: &'a ClusterState, text: &str) -> Result<(&'a Name,
     let found = text.parse::<Name>().ok().and_then(|name| workloads.get_key_value(&name));
     found.ok_or_else(|| {
         let names = workloads.keys().map(Name::as_str);
-        unknown("WORKLOAD_UNKNOWN", "workload", text, names, "See them all: postroad workload list")
+        unknown("WORKLOAD_UNKNOWN", "workload", text, names, "List the workloads: postroad workload list")
     })
 }

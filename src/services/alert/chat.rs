@@ -29,7 +29,7 @@ const NTFY_TITLE_CHARACTERS_MAX: usize = 160;
 const SUPPRESS_EMBEDS: u32 = 1 << 2;
 
 /// The suffix of a truncated text.
-const CUT: &str = "…\nThe rest: postroad alert list";
+const CUT: &str = "…\nFull list: postroad alert list";
 
 pub(super) fn json(body: &Value) -> Payload {
     Payload { headers: vec![("content-type", "application/json".to_owned())], body: body.to_string() }

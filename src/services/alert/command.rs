@@ -28,7 +28,10 @@ pub(super) async fn run(config: &Alert, outgoing: &OutgoingAlert) -> Result<(), 
     }
     let json = render::json(&outgoing).to_string();
     if json.len() > INPUT_BYTES_MAX {
-        return Err(DeliveryError { is_final: true, ..failed("the message is too long for a program's input") });
+        return Err(DeliveryError {
+            is_final: true,
+            ..failed("the message is too long to pass to the command's standard input")
+        });
     }
     let variables = [
         ("POSTROAD_EVENT", outgoing.message.kind.as_str().to_owned()),

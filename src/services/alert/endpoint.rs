@@ -54,7 +54,7 @@ impl Endpoint {
     pub(super) fn new(key: &str, address: &str) -> Result<Self, Failure> {
         let url = parse(key, address)?;
         if !matches!(url.scheme(), "http" | "https") {
-            return Err(invalid(key, "an address must begin with https:// or http://"));
+            return Err(invalid(key, "the URL must start with https:// or http://"));
         }
         Ok(Self(url))
     }
@@ -104,13 +104,13 @@ impl Endpoint {
             return Ok(());
         }
         let reason = match body {
-            _ if status.is_redirection() => ", a redirect; configure the address that it leads to".to_owned(),
+            _ if status.is_redirection() => ", a redirect; configure the URL that it redirects to".to_owned(),
             "" => String::new(),
             body => format!(": {body}"),
         };
         Err(DeliveryError {
             is_final,
-            ..failed(format!("{}: it answered with {}{reason}", self.host(), status.as_u16()))
+            ..failed(format!("{}: it responded with {}{reason}", self.host(), status.as_u16()))
         })
     }
 }
@@ -126,10 +126,10 @@ mod tests {
         assert_eq!((judge(204, ""), judge(200, "OK")), (Ok(()), Ok(())));
         for (status, body, expected) in [
             (500, "no\x1b[2J", "500: no·[2J"),
-            (302, "moved", "302, a redirect; configure the address that it leads to"),
+            (302, "moved", "302, a redirect; configure the URL that it redirects to"),
             (200, "OK (not found)", "200: OK (not found)"),
         ] {
-            assert_eq!(judge(status, body).unwrap_err().reason, format!("example.com: it answered with {expected}"));
+            assert_eq!(judge(status, body).unwrap_err().reason, format!("example.com: it responded with {expected}"));
         }
         assert!(
             judge(200, "Webhook message delivery failed: Microsoft Teams endpoint returned HTTP error 429").is_err()

@@ -19,7 +19,7 @@ pub(super) fn failed(reason: impl AsRef<str>) -> DeliveryError {
 /// Returns the error for an invalid `[alert]` key. `reason` must not quote the value, which can contain a password.
 pub(super) fn invalid(key: &str, reason: impl fmt::Display) -> Failure {
     Failure::refused("ALERT_INVALID", format!("alert.{key} cannot be used: {reason}"))
-        .hint("Every key with an example: postroad config example")
+        .hint("See an example of every key: postroad config example")
 }
 
 /// Returns the error for an unconfigured integration. Callers only use the integrations that the sender lists.

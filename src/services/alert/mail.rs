@@ -108,7 +108,7 @@ impl Mailer {
         let number = format!("<{}@{}.postroad>", outgoing.id, outgoing.cluster);
         let mail = Message::builder().from(self.from.clone()).subject(render::title(outgoing)).message_id(Some(number));
         let mail = self.to.iter().fold(mail, |mail, to| mail.to(to.clone())).header(ContentType::TEXT_PLAIN);
-        mail.body(render::text(outgoing)).map_err(|error| failed(format!("it cannot be written as a mail: {error}")))
+        mail.body(render::text(outgoing)).map_err(|error| failed(format!("could not build the email: {error}")))
     }
 }
 
@@ -121,7 +121,8 @@ fn summary(results: &Results) -> Result<(), DeliveryError> {
     }
     let taken = results.len() - reasons.len();
     reasons.dedup();
-    let some = if taken == 0 { String::new() } else { format!("{taken} of {} recipients get it; ", results.len()) };
+    let some =
+        if taken == 0 { String::new() } else { format!("{taken} of {} recipients accepted it; ", results.len()) };
     let is_final = results.values().all(is_settled);
     Err(DeliveryError { is_final, is_partial: taken > 0, ..failed(some + &reasons.join("; ")) })
 }

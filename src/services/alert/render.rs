@@ -20,13 +20,13 @@ pub(super) fn title(outgoing: &OutgoingAlert) -> String {
     let cluster = &outgoing.cluster;
     let message = &outgoing.message;
     let Some(AlertItem { problem: worst, .. }) = message.items.first() else {
-        return format!("{cluster}: this is a test of {}, nothing is wrong", outgoing.node);
+        return format!("{cluster}: test alert from {}, no action needed", outgoing.node);
     };
     let severity = worst.severity.as_str();
     let more = message.count.saturating_sub(1);
     let more = if more == 0 { String::new() } else { format!(", and {more} more") };
     match message.kind {
-        AlertKind::End => format!("{cluster}: over: {}{more}", worst.message),
+        AlertKind::End => format!("{cluster}: resolved: {}{more}", worst.message),
         _ => format!("{cluster}: {severity}: {}{more}", worst.message),
     }
 }
@@ -45,7 +45,7 @@ pub(super) fn consequences(problem: &Problem) -> Vec<String> {
         .collect();
     let hidden = problem.consequences.count.saturating_sub(worst.len() as u32);
     if hidden > 0 {
-        lines.push(format!("and {hidden} more; see them all: postroad status"));
+        lines.push(format!("and {hidden} more; for the full list: postroad status"));
     }
     lines
 }
@@ -67,12 +67,12 @@ pub(super) fn details(outgoing: &OutgoingAlert) -> String {
     }
     let hidden = message.count.saturating_sub(message.items.len() as u32);
     if hidden > 0 {
-        lines.push(format!("and {hidden} more; see them all: postroad alert list"));
+        lines.push(format!("and {hidden} more; for the full list: postroad alert list"));
     }
     if message.lost > 0 {
-        lines.push(format!("Earlier messages that some integrations did not get: {}", message.lost));
+        lines.push(format!("Earlier messages not delivered to every integration: {}", message.lost));
     }
-    lines.push(format!("Sent by {} at {}, as {}", outgoing.node, timestamp(message.at), outgoing.id));
+    lines.push(format!("Sent by {} at {} (ID {})", outgoing.node, timestamp(message.at), outgoing.id));
     lines.join("\n")
 }
 
@@ -139,16 +139,14 @@ pub(super) mod tests {
         (worse.message.count, worse.message.lost) = (42, 2);
         assert_eq!(
             text(&worse),
-            "harbour: degraded: no node reaches relay fra-1, and 41 more\n\n\
-             no node reaches relay fra-1 (degraded, was at-risk, since 2023-11-14T22:13:20Z, RELAY_UNREACHABLE)\n  \
-             Start it: postroad node, on fra-1\n\
-             and 41 more; see them all: postroad alert list\n\
-             Earlier messages that some integrations did not get: 2\n\
-             Sent by ams-1 at 2023-11-14T22:14:20Z, as harbour-812"
+            "harbour: degraded: no node reaches relay fra-1, and 41 more\n\nno node reaches relay fra-1 (degraded, \
+             was at-risk, since 2023-11-14T22:13:20Z, RELAY_UNREACHABLE)\n  Start it: postroad node, on fra-1\nand 41 \
+             more; for the full list: postroad alert list\nEarlier messages not delivered to every integration: \
+             2\nSent by ams-1 at 2023-11-14T22:14:20Z (ID harbour-812)"
         );
         let over = outgoing(AlertKind::End, &[(Severity::Degraded, None)]);
-        assert_eq!(title(&over), "harbour: over: no node reaches relay fra-1");
-        assert_eq!(title(&outgoing(AlertKind::Test, &[])), "harbour: this is a test of ams-1, nothing is wrong");
+        assert_eq!(title(&over), "harbour: resolved: no node reaches relay fra-1");
+        assert_eq!(title(&outgoing(AlertKind::Test, &[])), "harbour: test alert from ams-1, no action needed");
     }
 
     #[test]

@@ -155,7 +155,7 @@ async fn step<T>(
     deadline: Instant,
     asking: impl Future<Output = Result<T, smtp::Error>>,
 ) -> Result<(), DeliveryError> {
-    let refused = |why: &str| failed(format!("the mail server did not accept {what}: {why}"));
+    let refused = |why: &str| failed(format!("the mail server rejected {what}: {why}"));
     match timeout_at(deadline, asking).await {
         Ok(Ok(_)) => Ok(()),
         Ok(Err(error)) => Err(DeliveryError { is_final: error.is_permanent(), ..refused(&error.to_string()) }),

@@ -56,10 +56,13 @@ impl Webhook {
         let more = config.more_alertmanagers.iter().flat_map(|addresses| addresses.split(','));
         let more: Vec<&str> = more.map(str::trim).filter(|address| !address.is_empty()).collect();
         if !more.is_empty() && (config.webhook.is_none() || config.format != WebhookFormat::Alertmanager) {
-            return Err(invalid(MORE, "it needs alert.webhook with the first instance, and format = \"alertmanager\""));
+            return Err(invalid(
+                MORE,
+                "it requires format = \"alertmanager\", and alert.webhook set to the first instance",
+            ));
         }
         if more.len() >= ALERTMANAGERS_MAX {
-            return Err(invalid(MORE, format_args!("the limit is {ALERTMANAGERS_MAX} instances in all")));
+            return Err(invalid(MORE, format_args!("the limit is {ALERTMANAGERS_MAX} instances in total")));
         }
         let Some(first) = &config.webhook else { return Ok(None) };
         let more = more.into_iter().map(|address| Endpoint::new(MORE, address));
@@ -91,7 +94,7 @@ impl Webhook {
             return Ok(());
         };
         if error.is_final && self.format == WebhookFormat::Postroad {
-            error.reason.push_str("; a chat service needs its own alert.format");
+            error.reason.push_str("; for a chat service, set alert.format accordingly");
         }
         // An instance that was down catches up when it receives the reminders.
         Err(DeliveryError { is_final: error.is_final || is_partial, is_partial, ..error })

@@ -55,7 +55,7 @@ const fn size(WindowSize { rows, columns }: WindowSize) -> TerminalSize {
 }
 
 fn failure(reason: String, workload: &Name) -> Failure {
-    Failure::failed("EXEC_FAILED", reason).hint(format!("See its replicas: postroad workload show {workload}"))
+    Failure::failed("EXEC_FAILED", reason).hint(format!("List its replicas: postroad workload show {workload}"))
 }
 
 async fn attend(client: impl PeerStream, command: StartedCommand, workload: &Name) {
@@ -70,7 +70,7 @@ async fn attend(client: impl PeerStream, command: StartedCommand, workload: &Nam
     let last_words = async move {
         let last = match end {
             Some(Ok(status)) => Frame::Exit(status),
-            Some(Err(reason)) => Frame::Failed(failure(format!("the command was cut off: {reason}"), workload)),
+            Some(Err(reason)) => Frame::Failed(failure(format!("the command was interrupted: {reason}"), workload)),
             None => return,
         };
         // A client that disconnected does not need the final frame.
@@ -136,7 +136,7 @@ async fn abandon(StartedCommand { input, output, control }: StartedCommand) {
     }
     match control.kill().await {
         Ok(()) => drop(timeout(HANG_UP_GRACE, control.ended()).await),
-        Err(reason) => tracing::warn!(reason, "a command whose client has left may still run"),
+        Err(reason) => tracing::warn!(reason, "the client disconnected, but its command may still be running"),
     }
 }
 

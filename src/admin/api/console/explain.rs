@@ -87,11 +87,11 @@ impl ApiState {
         let relays: Vec<String> = overview.relays.list.iter().map(|relay| relay.name.clone()).collect();
         if !link.is_empty() && !links.iter().any(|known| known == link) {
             let names = links.iter().map(String::as_str);
-            return Err(unknown("LINK_UNKNOWN", "link", link, names, "See them all: postroad link list"));
+            return Err(unknown("LINK_UNKNOWN", "link", link, names, "List the links: postroad link list"));
         }
         if !relay.is_empty() && !relays.iter().any(|known| known == relay) {
             let names = relays.iter().map(String::as_str);
-            return Err(unknown("RELAY_UNKNOWN", "relay", relay, names, "See them all: postroad relay list"));
+            return Err(unknown("RELAY_UNKNOWN", "relay", relay, names, "List the relays: postroad relay list"));
         }
         let (mut circuits, silent) = self.all_circuits(&overview, query).await;
         let relay_loss = explain::relay_loss_impacts(&overview.relays, &circuits);
@@ -108,7 +108,7 @@ impl ApiState {
             (link, "") => Some(format!("link {link}")),
             ("", relay) => Some(format!("relay {relay}")),
             (link, relay) if circuits.iter().any(is_there) => Some(format!("link {link} on relay {relay}")),
-            (link, relay) => Some(format!("link {link} is not on relay {relay}, but here")),
+            (link, relay) => Some(format!("link {link} does not use relay {relay}; showing its actual circuits")),
         };
         let state = overview.relays.list.iter().find(|known| known.name == relay).map(explain::describe_relay);
         let now = overview.now;

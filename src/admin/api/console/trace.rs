@@ -31,7 +31,10 @@ const TRACE_AGE: Duration = Duration::from_millis(900);
 
 fn wanted(id: &str) -> Result<TraceId, Failure> {
     id.trim().to_lowercase().parse().map_err(|error: String| {
-        Failure::usage(error).hint("See the traces of messages: postroad actor PATH; changes print theirs with --json")
+        Failure::usage(error).hint(
+            "Find trace IDs in an actor's messages: postroad actor PATH. Commands that make a change print their \
+             trace ID with --json",
+        )
     })
 }
 
@@ -60,7 +63,7 @@ impl ApiState {
                 return answer;
             }
             let name = &self.context().name;
-            warnings.push(format!("no control node answers, so this is what {name} knows by itself"));
+            warnings.push(format!("no control node is reachable, so this is only the local view of {name}"));
         }
         let now = self.context().now();
         if let Some((at, page)) = self.cache.recall(&address)
@@ -112,7 +115,7 @@ impl ApiState {
                 Err(reason) => silent.push(UnreachableNode { node, reason }),
             }
         }
-        let late = format!("no answer within {} ms", SPANS_TIMEOUT.as_millis());
+        let late = format!("no response within {} ms", SPANS_TIMEOUT.as_millis());
         silent.extend(missing.into_values().map(|node| UnreachableNode { node, reason: late.clone() }));
         silent.stable_sort_by(|one, other| one.node.cmp(&other.node));
         (parts, silent, names)

@@ -62,19 +62,19 @@ async fn answer<T: DeserializeOwned>(
 impl ApiState {
     async fn source(&self, call: &ApiRequest, noun: &str) -> Source {
         if let Ok(consensus) = self.consensus() {
-            let warning = format!("the control plane has no leader, so recent changes of {noun} may be missing");
+            let warning = format!("the control plane has no leader, so recent changes to {noun} may be missing");
             return Source::Cluster(consensus.state(), consensus.leader().is_none().then_some(warning));
         }
-        let own = format!("this page has only the {noun} of {}, and only what that node sees", self.context().name);
+        let own = format!("this page shows only the {noun} of {}, as seen by that node", self.context().name);
         if call.forwarded {
             return Source::Own(own);
         }
         match self.of_control(&call.filters().with("node", "").address(&call.path)).await {
             Some(Ok(page)) => Source::Forwarded(page),
             Some(Err(failure)) => {
-                Source::Own(format!("a control node has refused the page ({}), so {own}", failure.message))
+                Source::Own(format!("a control node rejected the request ({}), so {own}", failure.message))
             }
-            None => Source::Own(format!("no control node answers, so {own}")),
+            None => Source::Own(format!("no control node is reachable, so {own}")),
         }
     }
 

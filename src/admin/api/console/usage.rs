@@ -67,7 +67,7 @@ async fn fetch(
 
 fn workload_name(call: &ApiRequest) -> Result<Name, Failure> {
     let name = call.parameter.parse::<Name>();
-    name.map_err(|error| Failure::usage(error.to_string()).hint("See all workloads: postroad workload list"))
+    name.map_err(|error| Failure::usage(error.to_string()).hint("List the workloads: postroad workload list"))
 }
 
 impl ApiState {

@@ -46,8 +46,8 @@ impl ApiState {
         let mut last_failure = if self.has_workload_in_snapshot(&call.parameter) {
             no_leader()
         } else {
-            Failure::unreachable("no control node answers, and only control nodes know all workloads")
-                .hint("See what is wrong: postroad status")
+            Failure::unreachable("cannot look up the workload, because no control node is reachable")
+                .hint("Check the cluster: postroad status")
         };
         for control in self.control().connections().into_keys() {
             let Ok(answer) = self.get_page(control, &call.path).await else { continue };
@@ -78,8 +78,7 @@ impl ApiState {
         let now = self.context().now();
         let (planner, published) = self.node.components().workload.published_planner().ok_or_else(no_leader)?;
         let Some(findings) = planner.explain(now, name) else {
-            let message =
-                format!("{leader} does not plan for {name} at the moment, since the leader or the workload is new");
+            let message = format!("{leader} has no plan for {name} yet, because the leader or the workload is new");
             return Err(Refusal::new(code::NO_LEADER, message, "Try again in a few seconds").into());
         };
         let name_of =
@@ -88,7 +87,7 @@ impl ApiState {
         let mut output = endpoint::WORKLOAD_PLAN_OF_LEADER.answer(&page);
         let age = now.duration_since(published);
         if age >= PLANNER_STUCK_AFTER {
-            output.warnings.push(format!("the planner of {leader} has done nothing for {}", format::duration(age)));
+            output.warnings.push(format!("the planner on {leader} has made no progress for {}", format::duration(age)));
         }
         Ok(output)
     }
@@ -127,13 +126,13 @@ fn plan_page(
 }
 
 fn no_leader() -> Failure {
-    let message = "no leader answers, and only the leader plans for workloads";
-    let hint = "Replicas keep running, but one with a lease needs a majority of its voting relays. See what is wrong: \
-                postroad status";
+    let message = "cannot get the workload's plan, because no leader is reachable";
+    let hint = "Replicas keep running, but a replica with a lease needs a majority of its voting relays. Check the \
+                cluster: postroad status";
     Refusal::new(code::NO_LEADER, message, hint).into()
 }
 
 fn too_old(who: &str) -> Failure {
-    Failure::refused("NODE_TOO_OLD", format!("{who} runs an earlier release, which does not say what it plans"))
-        .hint("See the release of each node: postroad node list")
+    Failure::refused("NODE_TOO_OLD", format!("{who} runs an older release that does not report its plan"))
+        .hint("Check each node's release: postroad node list")
 }

@@ -27,7 +27,7 @@ impl ApiState {
         let servers = found.ok_or_else(|| {
             let names = health.routes();
             let names = names.iter().map(Name::as_str);
-            unknown("ROUTE_UNKNOWN", "route", text, names, "See them all: postroad health route list")
+            unknown("ROUTE_UNKNOWN", "route", text, names, "List the routes: postroad health route list")
         })?;
         Ok(self.mark_if_stale(endpoint::ROUTE_SHOW.answer(&ServedRoute { route: text.clone(), servers })))
     }
@@ -35,8 +35,8 @@ impl ApiState {
     /// Fails on a node that has just joined and has no snapshot, because an empty list would wrongly suggest no routes.
     fn has_snapshot(&self) -> Result<(), Failure> {
         self.context().snapshot().map(drop).ok_or_else(|| {
-            Failure::unreachable("this node has no list of servers yet")
-                .hint("It gets one from a control node: see postroad status")
+            Failure::unreachable("this node has not received the server list yet")
+                .hint("Check its connection to the control nodes: postroad status")
         })
     }
 }

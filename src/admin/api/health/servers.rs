@@ -85,7 +85,7 @@ fn name_of<'a>(state: &'a ClusterState, text: &str) -> Result<&'a Name, Failure>
     let found = text.parse::<Name>().ok().and_then(|name| servers.get_key_value(&name));
     found.map(|(name, _)| name).ok_or_else(|| {
         let names = servers.keys().map(Name::as_str);
-        unknown("SERVER_UNKNOWN", "server", text, names, "See them all: postroad health server list")
+        unknown("SERVER_UNKNOWN", "server", text, names, "List the servers: postroad health server list")
     })
 }
 

@@ -49,7 +49,9 @@ impl Jobs {
         let done = || table.jobs.iter().filter(|(_, (_, outcome))| outcome.initialized());
         if table.jobs.len() - done().count() >= RUNNING_MAX {
             let message = format!("the host is already running {RUNNING_MAX} jobs for commands");
-            return Err(Failure::refused("HOST_BUSY", message).hint("Try again when one of those commands has ended"));
+            return Err(
+                Failure::refused("HOST_BUSY", message).hint("Try again when one of those commands has finished")
+            );
         }
         let oldest = done().min_by_key(|(_, (number, _))| *number).map(|(id, _)| id.clone());
         if let Some(oldest) = oldest
@@ -81,7 +83,7 @@ impl Jobs {
     pub(super) async fn result(&self, id: &str, wait: Duration) -> Result<Option<Value>, Failure> {
         let known = lock(&self.0).jobs.get(id).map(|(_, outcome)| Arc::clone(outcome));
         let outcome = known.ok_or_else(|| {
-            Failure::failed("JOB_LOST", "the host does not know the job: it has restarted, or was unreachable")
+            Failure::failed("JOB_LOST", "the host has no record of the job, because it restarted or was unreachable")
                 .hint("Try again; a command in a replica may or may not have run")
         })?;
         timeout(wait, outcome.wait()).await.ok().cloned().transpose()

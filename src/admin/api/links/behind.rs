@@ -26,7 +26,7 @@ impl ApiState {
         let mut warnings: Vec<String> = nodes.filter_map(|node| warning(state, node, status.now)).collect();
         if warnings.len() > NAMED_MAX {
             let more = warnings.split_off(NAMED_MAX).len();
-            warnings.push(format!("the change does not take effect yet on {more} more nodes: postroad status"));
+            warnings.push(format!("the change has not taken effect on {more} more nodes yet; see postroad status"));
         }
         warnings
     }
@@ -37,8 +37,8 @@ fn warning(state: &ClusterState, node: &NodeSummary, now: WallTime) -> Option<St
     let silence = node.heard_ms.map(Duration::from_millis);
     if let Some(level) = node.level.filter(|level| *level < state.level) {
         return Some(format!(
-            "node {name} reads format level {level}, and the cluster is at level {}: the change takes effect there once it \
-             runs {}",
+            "node {name} supports format level {level}, but the cluster is at level {}; the change will take effect \
+             there once it runs {}",
             state.level,
             state.level.releases()
         ));
@@ -46,7 +46,7 @@ fn warning(state: &ClusterState, node: &NodeSummary, now: WallTime) -> Option<St
     // A newly elected leader has not heard from any node yet, which does not mean that the node is down.
     if silence? > REPORT_STALE {
         return Some(format!(
-            "node {name} does not report to the control nodes: the change takes effect there once it is back"
+            "node {name} is not reporting to the control nodes; the change will take effect there when it reconnects"
         ));
     }
     // The audit log shows how long a newer version has existed, so there is no need to track the node over time.
@@ -54,7 +54,8 @@ fn warning(state: &ClusterState, node: &NodeSummary, now: WallTime) -> Option<St
     let outdated = state.audit.iter().find(|line| line.version.0 > held).map_or(state.time, |line| line.at);
     (now.before(silence?).since(outdated) >= SNAPSHOT_LAG_MAX).then(|| {
         format!(
-            "node {name} applies no snapshots, so the change does not take effect there: postroad status, on {name}"
+            "the change will not take effect on node {name}, because it is not applying snapshots; run postroad \
+             status on {name}"
         )
     })
 }
@@ -77,9 +78,9 @@ mod tests {
             (Some(2), Some(8), Some(900), None),
             (Some(2), Some(5), Some(900), None),
             (None, None, None, None),
-            (Some(1), Some(8), Some(900), Some("web reads format level 1")),
-            (Some(2), None, Some(16_000), Some("web does not report")),
-            (Some(2), Some(4), Some(900), Some("web applies no snapshots")),
+            (Some(1), Some(8), Some(900), Some("web supports format level 1")),
+            (Some(2), None, Some(16_000), Some("web is not reporting")),
+            (Some(2), Some(4), Some(900), Some("web, because it is not applying snapshots")),
         ] {
             let (id, name, level) = (NodeId(2), "web".parse().unwrap(), level.map(Level));
             let node = NodeSummary { id, name, flows: None, snapshot, heard_ms, release: None, level };

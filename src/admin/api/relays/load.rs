@@ -22,7 +22,7 @@ impl ApiState {
     pub(super) async fn relay_load(&self, call: &ApiRequest) -> ApiResult {
         let LoadRequest { from } = call.read(endpoint::RELAY_LOAD)?;
         if !(1..=LOAD_TEST_NODES_MAX).contains(&from.len()) {
-            return Err(Failure::usage(format!("a load test takes 1 to {LOAD_TEST_NODES_MAX} nodes")));
+            return Err(Failure::usage(format!("a load test requires between 1 and {LOAD_TEST_NODES_MAX} nodes")));
         }
         let relay = self.relay_by_name(&call.parameter)?;
         let nodes = self.senders(from).await?;
@@ -47,7 +47,7 @@ impl ApiState {
         let found = relays.iter().find(|(_, view)| view.name.as_str() == name).map(|(relay, _)| *relay);
         found.ok_or_else(|| {
             let names = relays.values().map(|view| view.name.as_str());
-            unknown("RELAY_UNKNOWN", "relay", name, names, "See them all: postroad relay list")
+            unknown("RELAY_UNKNOWN", "relay", name, names, "List the relays: postroad relay list")
         })
     }
 
@@ -72,7 +72,7 @@ impl ApiState {
         let path = format!("/api/load/{}", relay.0);
         let (status, body) = self.service()?.act_with_body(node, path, Vec::new()).await?;
         let bits = exchange::parse(status, &body)?.data["bits_per_second"].as_u64();
-        bits.ok_or_else(|| Failure::failed("ANSWER_MALFORMED", "the node's answer has no measurement"))
+        bits.ok_or_else(|| Failure::failed("ANSWER_MALFORMED", "the node's response contains no measurement"))
     }
 
     pub(super) async fn load_for_control(&self, call: &ApiRequest) -> ApiResult {
@@ -83,10 +83,10 @@ impl ApiState {
     async fn load_from_here(&self, relay: NodeId) -> Result<u64, Failure> {
         let Ok(_alone) = self.link_test.try_lock() else {
             return Err(Failure::refused("LINK_TEST_RUNNING", "another test is running on the node")
-                .hint("Try again afterwards: each part takes 30 s at most"));
+                .hint("Try again when it has finished. Each phase takes at most 30 s"));
         };
         load_test::measure(self.relays(), relay).await.map_err(|error| {
-            Failure::failed("LINK_TEST_FAILED", error.to_string()).hint("See the state of the relay: postroad status")
+            Failure::failed("LINK_TEST_FAILED", error.to_string()).hint("Check the relay: postroad status")
         })
     }
 }

@@ -126,8 +126,8 @@ impl ApiState {
         let Some(target) = present else { return Ok(SecretValue::new(b"{}".to_vec())) };
         secret_keys::fetch_missing(self.control()).await;
         self.context().open(&target.variables).ok_or_else(|| {
-            let message = format!("{} cannot read the present variables of the backups", self.context().name);
-            Refusal::new(code::BACKUP_LOCATION_INVALID, message, "Give them again, with --env-file").into()
+            let message = format!("{} cannot read the current backup variables", self.context().name);
+            Refusal::new(code::BACKUP_LOCATION_INVALID, message, "Provide them again with --env-file").into()
         })
     }
 
@@ -135,7 +135,7 @@ impl ApiState {
     async fn open_cluster_repository(&self, repository: Repository) -> Result<bool, Failure> {
         let location = repository.location.clone();
         let opened = timeout(OPEN_TIMEOUT, self.open_or_make(repository)).await.unwrap_or_else(|_| {
-            let reason = format!("restic got no answer within {} s", OPEN_TIMEOUT.as_secs());
+            let reason = format!("restic got no response within {} s", OPEN_TIMEOUT.as_secs());
             Err(BackupError::new(BackupCause::Unreachable, reason))
         });
         opened.map_err(|error| refuse_location(self.context().name.as_str(), &location, &error))
@@ -185,11 +185,11 @@ fn lacks_repository(state: &ClusterState) -> bool {
 }
 
 fn refuse_location(node: &str, location: &str, error: &BackupError) -> Failure {
-    let message = format!("nothing was changed, since {node} cannot use {location} for backups: {}", error.reason);
+    let message = format!("nothing was changed, because {node} cannot use {location} for backups: {}", error.reason);
     let hint = match error.cause {
-        BackupCause::NoRestic => "Every control node needs restic, and so does every host of workloads",
+        BackupCause::NoRestic => "Install restic on every control node and every host that runs workloads",
         BackupCause::WrongPassword => {
-            "The backups there were made with another key. Give the file that has it, or name another location"
+            "The backups at that location use a different key. Provide that key file, or choose another location"
         }
         _ => "Check the location and its variables, and run the command again",
     };

@@ -35,7 +35,7 @@ impl ApiState {
             WorkloadDataOrder::Promote { node: None } => {
                 let standby = record.ownership.as_ref().and_then(|ownership| ownership.standby);
                 DataOrder::Promote(standby.ok_or_else(|| {
-                    let hint = format!("See who has its data: postroad workload data {name}");
+                    let hint = format!("See which nodes have its data: postroad workload data {name}");
                     Refusal::new(code::DATA_NO_COPY, format!("workload {name} has no standby to promote"), hint)
                 })?)
             }
@@ -56,10 +56,13 @@ impl ApiState {
         may_lack_roots: bool,
     ) -> Result<(), Failure> {
         let Some(facts) = self.settled_facts().await else {
-            let message = "only the leader knows which hosts answer and what they have, and it did not answer";
-            return Err(
-                Refusal::new(code::NO_LEADER, message, "Try again in a few seconds: postroad control list").into()
-            );
+            let message = "cannot check the hosts and their data, because the leader did not respond";
+            return Err(Refusal::new(
+                code::NO_LEADER,
+                message,
+                "Try again in a few seconds, or check the control nodes: postroad control list",
+            )
+            .into());
         };
         let heard = facts.reports.iter().filter(|(node, _)| facts.hears(**node));
         let reports = heard.map(|(node, report)| (*node, report.workloads.clone()));
@@ -84,10 +87,13 @@ fn check_copy_is_complete(state: &ClusterState, name: &Name, node: NodeId, repor
         return Ok(());
     }
     let roots = some(uncopied.iter().map(ToString::to_string));
-    let found =
-        format!("the copy on {} lacks {roots}, which became data of {name} after it was taken", named(state, node));
+    let found = format!(
+        "the copy on {} is missing {roots}, which was added to the data of {name} after the copy was taken",
+        named(state, node)
+    );
     let hint = format!(
-        "Bring its owner back, or go on without it, with release 0.4.0 or later: postroad workload promote {name}"
+        "Bring its owner back. To continue without that data, use release 0.4.0 or later: postroad workload promote \
+         {name}"
     );
     Err(Refusal::new(code::DATA_NO_COPY, found, hint))
 }

@@ -60,7 +60,9 @@ impl ApiState {
                 let (node, _) = node_of(&state, &node)?;
                 let status = self.reported_status(name).await?;
                 if status.restore.is_none() && status.standby_for_restore() != Some(&named(&state, node)) {
-                    let message = format!("a standby restores {name} only while it is reachable and the owner is not");
+                    let message = format!(
+                        "{name} can be restored on a standby only while the standby is reachable and the owner is not"
+                    );
                     let hint = format!("Run the command again: postroad workload restore {name}");
                     return Err(Refusal::new(code::DATA_OWNER_ANSWERS, message, hint).into());
                 }
@@ -69,7 +71,7 @@ impl ApiState {
             WorkloadRestoreOrder::UseRevision { revision } => {
                 state.check_level(Level(5))?;
                 if self.reported_status(name).await?.serving().next().is_some() {
-                    let message = format!("{name} is running, so it changes its revision only through a rollout");
+                    let message = format!("{name} is running, so changing its revision requires a rollout");
                     let hint = format!("Roll it back: postroad workload rollback {name}");
                     return Err(Refusal::new(code::AVAILABILITY_NOT_STOPPED, message, hint).into());
                 }
@@ -77,7 +79,7 @@ impl ApiState {
             }
             // This can write anywhere on a host, so it has the same restriction as running a command in a replica.
             WorkloadRestoreOrder::Begin { directory: Some(_), .. } if call.forwarded => {
-                let message = "another node may not have files written into a directory";
+                let message = "a restore into a directory cannot be requested from another node";
                 return Err(Refusal::new(code::NOT_ALLOWED, message, "Run the command on a control node").into());
             }
             WorkloadRestoreOrder::Begin { source, directory } => {
@@ -99,8 +101,13 @@ impl ApiState {
         match self.workload_status(name).await {
             Some(status) if has_leader => Ok(status),
             _ => {
-                let message = "only the leader knows which hosts answer and what they have, and it did not answer";
-                Err(Refusal::new(code::NO_LEADER, message, "Try again in a few seconds: postroad control list").into())
+                let message = "cannot check the hosts and their data, because the leader did not respond";
+                Err(Refusal::new(
+                    code::NO_LEADER,
+                    message,
+                    "Try again in a few seconds, or check the control nodes: postroad control list",
+                )
+                .into())
             }
         }
     }
@@ -134,12 +141,12 @@ fn find_copy(state: &ClusterState, status: &WorkloadStatus, id: &str) -> Result<
     }
     let name = &status.name;
     let why = if status.silent_hosts.is_empty() {
-        "a newer one may have replaced it".to_owned()
+        "a newer copy may have replaced it".to_owned()
     } else {
-        format!("no answer comes from {}", some(&status.silent_hosts))
+        format!("no response from {}", some(&status.silent_hosts))
     };
     let message = format!("no host reports a copy {} of {name}; {why}", cleaned(id, 64));
-    let hint = format!("List the moments that exist: postroad workload restore {name}");
+    let hint = format!("List the restore points: postroad workload restore {name}");
     Err(Refusal::new(code::DATA_NO_COPY, message, hint).into())
 }
 
@@ -161,7 +168,7 @@ mod tests {
     #[test]
     fn a_copy_that_nobody_reports_is_refused_with_the_likely_cause() {
         for (more, expected) in
-            [(json!({}), "a newer one may have replaced it"), (json!({ "silent_hosts": ["b"] }), "comes from b")]
+            [(json!({}), "a newer copy may have replaced it"), (json!({ "silent_hosts": ["b"] }), "no response from b")]
         {
             let failure = find_copy(&ClusterState::default(), &status(&more), "c2-a").unwrap_err();
             assert!(failure.code == "DATA_NO_COPY" && failure.message.ends_with(expected), "{failure}");
