@@ -84,7 +84,7 @@ impl OperatorAction {
     fn of(form: &Query) -> Result<Self, Failure> {
         let what = form.get("what").trim().to_owned();
         let named = |action: &dyn Fn(String) -> Self| {
-            let message = "the action needs a name";
+            let message = "the action requires a name";
             if what.is_empty() { Err(Failure::usage(message)) } else { Ok(action(what.clone())) }
         };
         match form.get("do") {
@@ -189,8 +189,9 @@ impl ActionFiles {
         if !REASON_BYTES.contains(&reason.len()) || reason.chars().any(char::is_control) {
             let min = REASON_BYTES.start();
             let max = REASON_BYTES.end();
-            let message = format!("the reason has {} bytes; it must be one line of {min} to {max} bytes", reason.len());
-            return Err(Failure::usage(message).hint("The reason is shown in the audit"));
+            let message =
+                format!("the reason is {} bytes long; it must be a single line of {min} to {max} bytes", reason.len());
+            return Err(Failure::usage(message).hint("The reason is shown in the audit log"));
         }
         Ok(ActionRequest { action: OperatorAction::of(form)?, by, reason: reason.to_owned() })
     }
@@ -208,7 +209,7 @@ impl ActionFiles {
         let word = min.as_str();
         let wrong = || {
             Failure::refused("TOKEN_WRONG", format!("this is not a valid token with the role {word}"))
-                .hint(format!("Make one on this host: postroad console --make-token NAME --role {word}"))
+                .hint(format!("Create one on this host: postroad console --make-token NAME --role {word}"))
         };
         if token.is_empty() {
             return Err(wrong());
@@ -261,7 +262,7 @@ impl ActionFiles {
             return Err(Failure::refused("TOKEN_TAKEN", message).hint("Remove its line there, or choose another name"));
         }
         if known.len() >= TOKENS_MAX {
-            return Err(Failure::refused("TOKENS_FULL", format!("there are {TOKENS_MAX} tokens, the maximum")));
+            return Err(Failure::refused("TOKENS_FULL", format!("the limit of {TOKENS_MAX} tokens has been reached")));
         }
         let token = new_secret();
         append(&self.tokens, &format!("{name} {} {}\n", role.as_str(), hash(&token)))?;

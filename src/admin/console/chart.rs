@@ -31,8 +31,9 @@ pub fn sparkline(stats: &[u32], what: &str) -> Markup {
     let quiet = if max == 0 { " quiet" } else { "" };
     PreEscaped(format!(
         "<svg class=\"spark{quiet}\" viewBox=\"0 0 {SPARK_WIDTH} {SPARK_HEIGHT}\" width=\"{SPARK_WIDTH}\" \
-         height=\"{SPARK_HEIGHT}\" role=\"img\" aria-label=\"{what}: at most {max} a second in the last minute\">\
-         <path class=\"area\" d=\"{line}L{SPARK_WIDTH},{SPARK_HEIGHT}L0,{SPARK_HEIGHT}Z\"/><path class=\"line\" d=\"{line}\"/></svg>"
+         height=\"{SPARK_HEIGHT}\" role=\"img\" aria-label=\"{what}: at most {max} per second in the last \
+         minute\"><path class=\"area\" d=\"{line}L{SPARK_WIDTH},{SPARK_HEIGHT}L0,{SPARK_HEIGHT}Z\"/><path \
+         class=\"line\" d=\"{line}\"/></svg>"
     ))
 }
 

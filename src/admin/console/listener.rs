@@ -147,7 +147,7 @@ impl Authenticator {
             return Ok(Requester::Local);
         }
         let Some(token) = token_in(authorization) else {
-            return Err(Failure::refused("TOKEN_MISSING", "reading from another machine needs a token").hint(
+            return Err(Failure::refused("TOKEN_MISSING", "remote access requires a token").hint(
                 "Use a token as the password. Create one on the node's host: postroad console --make-token NAME --role read",
             ));
         };
@@ -164,8 +164,8 @@ impl Authenticator {
     /// Delays the response to a wrong token.
     pub(super) async fn wait(&self) -> Result<(), Failure> {
         let Ok(_permit) = self.wrong.try_acquire() else {
-            return Err(Failure::refused("TOKEN_RATE_LIMITED", "too many wrong tokens were sent to this console")
-                .hint("Wait a few seconds. The node's log has the addresses that sent them"));
+            return Err(Failure::refused("TOKEN_RATE_LIMITED", "too many invalid tokens were sent to this console")
+                .hint("Wait a few seconds. The node's log lists the addresses that sent them"));
         };
         sleep(WRONG_TOKEN_DELAY).await;
         Ok(())

@@ -55,7 +55,7 @@ async function identify() {
   }
   const badge = document.querySelector("header .operator");
   badge.textContent = operator || "read-only";
-  badge.title = operator ? "You act as " + operator : "To act and to read logs, open the console with postroad console --web";
+  badge.title = operator ? "Signed in as " + operator : "To make changes and read logs, open the console with postroad console --web";
   fillParts();
 }
 
@@ -175,7 +175,7 @@ async function reply(form, isConfirmed) {
   const box = form.querySelector(".question");
   const typed = box.querySelector("input");
   if (isConfirmed && typed.value.trim() !== box.querySelector("b").textContent) {
-    setOutcome(form, "bad", "That is not the word. Nothing was done yet.");
+    setOutcome(form, "bad", "The confirmation text does not match. Nothing has been changed yet.");
     typed.focus();
     return;
   }
@@ -189,7 +189,7 @@ async function reply(form, isConfirmed) {
 // Shows what a command does, and returns its last event.
 async function followCommand(form, answer) {
   const output = form.querySelector(".output");
-  let ended = { is_done: false, text: "The connection has ended. What the cluster has accepted goes on." };
+  let ended = { is_done: false, text: "Connection lost. Changes that the cluster already accepted will continue." };
   await readEvents(answer, (events) => {
     for (const event of events) {
       if (event.line !== undefined) {
@@ -210,7 +210,7 @@ async function run(form, button) {
     const isAccepted = await adopt(sessionStorage, "token", token.value.trim()).catch(() => false);
     token.value = "";
     if (!isAccepted) {
-      setOutcome(form, "bad", "This is no token with the role operate. Nothing was done.");
+      setOutcome(form, "bad", "This is not a valid token with the operate role. Nothing was changed.");
       return;
     }
     await identify();
@@ -227,7 +227,7 @@ async function run(form, button) {
   setOutcome(form, "", "Running…");
   following = new AbortController();
   const answer = await post(form.getAttribute("action"), values, following.signal).catch(() => null);
-  let ended = { is_done: false, text: "The console does not answer. Look at the page before you try again." };
+  let ended = { is_done: false, text: "The console is not responding. Check the page before you try again." };
   if (answer) {
     form.querySelector(".rights").hidden = answer.status !== 403;
     ended = answer.ok ? await followCommand(form, answer) : { is_done: false, text: sentenceOf(await failureOf(answer)) };
@@ -343,14 +343,14 @@ async function fillLog(log, signal) {
 }
 
 async function fillFragment(part, signal) {
-  part.replaceChildren("Asking the hosts…");
+  part.replaceChildren("Querying the hosts…");
   try {
     const answer = await post(part.dataset.fragment, {}, signal);
     // The console has made this markup, as it makes that of the page.
     if (answer.ok) part.replaceChildren(...(await parsePage(answer)).body.childNodes);
     else part.replaceChildren(sentenceOf(await failureOf(answer)));
   } catch (error) {
-    if (!signal.aborted) part.replaceChildren("The console does not answer.");
+    if (!signal.aborted) part.replaceChildren("The console is not responding.");
   }
 }
 

@@ -86,6 +86,6 @@ pub fn read<T: DeserializeOwned>(output: &Output) -> Result<T, Failure> {
     };
     page.map_err(|error| {
         Failure::failed("PAGE_MALFORMED", format!("the node's page has an unknown format: {error}"))
-            .hint("Are all nodes of one release? Request the page with Accept: application/json")
+            .hint("Check that all nodes run the same release, or request the page with Accept: application/json")
     })
 }

@@ -201,7 +201,7 @@ async fn route(console: Console, Peer(from): Peer, request: Request) -> Response
     };
     // A request with a token cannot come from another site, because a browser has no token for that site's name.
     if visitor == Requester::Local && !is_ours(host) {
-        let failure = Failure::refused("HOST_FOREIGN", "the console answers only requests addressed to this host")
+        let failure = Failure::refused("HOST_FOREIGN", "the console only accepts requests addressed to this host")
             .hint("Use http://127.0.0.1 and its port");
         return plain(StatusCode::FORBIDDEN, "text/plain", failure.to_string());
     }

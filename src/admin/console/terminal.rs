@@ -53,7 +53,7 @@ impl Drop for Restore {
 
 fn failed(error: &io::Error) -> Failure {
     Failure::failed("NO_TERMINAL", format!("the terminal cannot be used: {error}"))
-        .hint("Run it in a terminal; without one, use postroad top and postroad diagnose")
+        .hint("Run it in a terminal; without a terminal, use postroad top and postroad diagnose")
 }
 
 /// Runs the console until the user quits.

@@ -101,9 +101,9 @@ impl Findings<'_> {
     fn moving(&self, link: &Definition<'_>, workload: &Definition<'_>) -> Address {
         let next = self.row(workload);
         let (mut row, note) = if self.report(workload).is_some_and(|report| !report.is_moving) {
-            (next, format!("it has moved from link {}, which no longer needs it", link.name))
+            (next, format!("it moved from link {}, which no longer needs it", link.name))
         } else {
-            (self.row(link), format!("it moves to workload {} once that is online ({})", next.name, next.why))
+            (self.row(link), format!("it will move to workload {} once that is online ({})", next.name, next.why))
         };
         row.why = if row.why.is_empty() { note } else { format!("{}; {note}", row.why) };
         row
@@ -147,7 +147,7 @@ impl Findings<'_> {
     ) -> Option<(Condition, String)> {
         let Some(NodeCertificate { source: Some(source), expires, .. }) = shown else {
             let state = if self.certificates.is_some() { Condition::Pending } else { Condition::Unknown };
-            return Some((state, "it answers, but there is no report of its certificate".to_owned()));
+            return Some((state, "it responds, but its certificate has not been reported".to_owned()));
         };
         let problem = status.and_then(|status| status.problem.clone());
         if matches!(source, Source::Missing | Source::NoListener) || expires.is_some_and(|end| end <= self.now) {

@@ -59,7 +59,7 @@ impl<T> Answers<T> {
     pub fn gap(&self, node: NodeId) -> Option<String> {
         match self.by_node.get(&node) {
             Some(Answer::Given(_)) => None,
-            Some(Answer::Silent(reason)) => Some(format!("{} does not answer: {reason}", self.name(node))),
+            Some(Answer::Silent(reason)) => Some(format!("{} is unreachable: {reason}", self.name(node))),
             Some(Answer::OlderRelease) => {
                 Some(format!("{} runs an older release, which does not report this", self.name(node)))
             }

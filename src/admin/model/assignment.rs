@@ -54,8 +54,8 @@ pub fn price(circuits: &[CircuitExplanation]) -> Option<String> {
     let spread = dialled().filter_map(|circuit| circuit.spread).max()?;
     let channels: usize = dialled().map(|circuit| circuit.choices.len()).sum();
     Some(format!(
-        "A spread of {spread} costs {} with {} now. Each further relay costs each pair of nodes one more circuit, \
-         which may buffer {} at each end under load.",
+        "A spread of {spread} costs {} with {} now. Each additional relay adds one circuit per pair of nodes, which \
+         may buffer {} at each end under load.",
         plural(dialled().count() as u64, "circuit"),
         plural(channels as u64, "channel"),
         bytes(CIRCUIT_SEND_WINDOW_BYTES + RESEND_BUFFER_BYTES_MAX as u64),

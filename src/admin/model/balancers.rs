@@ -54,8 +54,10 @@ impl NodeBalancers {
     pub(super) fn fault(&self, report: Option<&AddressReport>) -> Option<(Condition, String)> {
         match report {
             Some(report) if report.is_checked => Some((Condition::Failing, report.failure.clone()?)),
-            _ if self.addresses.is_some() => Some((Condition::Pending, "it is not checked yet".to_owned())),
-            _ => Some((Condition::Unknown, "its node runs an older release, which checks no addresses".to_owned())),
+            _ if self.addresses.is_some() => Some((Condition::Pending, "it has not been checked yet".to_owned())),
+            _ => {
+                Some((Condition::Unknown, "its node runs an older release, which does not check addresses".to_owned()))
+            }
         }
     }
 }
@@ -276,11 +278,11 @@ impl Balancer {
         });
         self.backends = backends.collect();
         if let Some(why) = report.unavailable {
-            self.set(Condition::Failing, Some(format!("it refuses new requests: {why}")));
+            self.set(Condition::Failing, Some(format!("it is rejecting new requests: {why}")));
         } else if self.reads_to.is_empty() {
             self.set(Condition::Failing, Some("no media relay is up".to_owned()));
         } else if let Some(why) = report.refused_snapshot {
-            self.set(Condition::Degraded, Some(format!("it has refused an update: {why}")));
+            self.set(Condition::Degraded, Some(format!("it rejected an update: {why}")));
         } else if report.version < Some(newest) {
             self.set(Condition::Pending, Some(format!("it has not applied table {newest} yet")));
         } else {
@@ -308,7 +310,8 @@ impl Balancer {
             .map(|backend| backend.name.clone())
             .collect();
         let Some(workload) = workload else {
-            return self.set(Condition::Unknown, Some("only control nodes know the workload's replicas".to_owned()));
+            return self
+                .set(Condition::Unknown, Some("the workload's replicas are only visible on control nodes".to_owned()));
         };
         let state = match workload.state {
             WorkloadState::Running if link.listener.as_deref() == Some("open") => return self.set(Condition::Ok, None),
@@ -372,7 +375,7 @@ fn database(node: &NodeStatus) -> Backend {
         _ if !report.healthy => (Condition::Failing, report.aside.clone()),
         Some(why) => (Condition::Degraded, Some(format!("it cannot be monitored: {why}"))),
         None if report.role == Some(Role::Secondary) && !report.reads => {
-            (Condition::Degraded, report.no_reads.as_ref().map(|why| format!("it gets no reads: {why}")))
+            (Condition::Degraded, report.no_reads.as_ref().map(|why| format!("it receives no reads: {why}")))
         }
         None => (Condition::Ok, None),
     };

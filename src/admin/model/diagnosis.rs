@@ -26,12 +26,12 @@ const SAVE_FIRST: &str = "Before you restart anything, save the logs: postroad d
                           relay's host too, even if its node is down. There, also keep a private copy of the data \
                           directory as evidence, and never start a node from it";
 
-const AFTERWARDS: &str =
-    "Afterwards, open a new connection, since old ones hide a refusal, and check again: postroad diagnose";
+const AFTERWARDS: &str = "Afterwards, open a new connection, because existing connections can hide a rejection. Then \
+                          check again: postroad diagnose";
 
-const ON_CONTROL: &str = "fewer than two independent relays run off the control nodes, so heavy traffic can slow the \
-                          control plane. A small fleet can accept this. For a busy one, make two other nodes relays: \
-                          postroad node role NAME relay --advertise HOST:9443";
+const ON_CONTROL: &str = "heavy traffic can slow down the control plane, because fewer than two independent relays \
+                          are separate from the control nodes. This is acceptable for a small fleet. For a busy \
+                          fleet, turn two other nodes into relays: postroad node role NAME relay --advertise HOST:9443";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
@@ -124,7 +124,7 @@ impl Diagnosis {
                 let name = &facts.relay.name;
                 match run(facts) {
                     Finding::Ok => {}
-                    Finding::Unknown => self.add(check, Some(name), Verdict::Unknown, "it does not answer".to_owned()),
+                    Finding::Unknown => self.add(check, Some(name), Verdict::Unknown, "it is unreachable".to_owned()),
                     Finding::Failed { found, advice } => {
                         if !explained.contains(name) {
                             explained.push(name.clone());
@@ -176,7 +176,7 @@ fn at_once(overview: &Overview, check: &str) -> Option<String> {
                 let mut circuits = card.current().into_iter().flat_map(|stats| &stats.circuits);
                 circuits.any(|circuit| circuit.stranded && circuit.flows > 0)
             },
-            "flows wait for a relay on",
+            "flows are waiting for a relay on",
         ),
         _ => return None,
     };

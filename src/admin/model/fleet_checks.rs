@@ -68,9 +68,13 @@ fn ends(finder: &mut Finder<'_>, card: &NodeCard, now: WallTime) {
     let left = watch.certificate_expires.since(now);
     if left < CERTIFICATE_LEFT_MIN {
         let failure = watch.certificate_failure.as_deref().map_or_else(String::new, |why| format!(": {why}"));
-        let what =
-            format!("the certificate of {} ends in {} and was not renewed{failure}", card.name, format::duration(left));
-        let next = "The node must reach a control node that signs certificates. See which do: postroad control list";
+        let what = format!(
+            "the certificate of {} expires in {} and was not renewed{failure}",
+            card.name,
+            format::duration(left)
+        );
+        let next =
+            "The node must be able to reach a control node that signs certificates. List them: postroad control list";
         finder.add(Severity::AtRisk, "CERTIFICATE_ENDING", format!("node {}", card.name), what, next);
     }
     if let Some(ends) = watch.lease_ends
@@ -78,8 +82,8 @@ fn ends(finder: &mut Finder<'_>, card: &NodeCard, now: WallTime) {
         && watch.snapshot_issued.is_none_or(|issued| ends.since(now) < ends.since(issued) / 2)
     {
         let left = format::duration(ends.since(now));
-        let what = format!("the policy lease of {} ends in {left} and was not renewed", card.name);
-        let next = "The node must reach a control node. Run on that node: postroad status";
+        let what = format!("the policy lease of {} expires in {left} and was not renewed", card.name);
+        let next = "The node must be able to reach a control node. Run this on that node: postroad status";
         finder.add(Severity::AtRisk, "POLICY_LEASE_ENDING", format!("node {}", card.name), what, next);
     }
 }
@@ -94,10 +98,10 @@ fn unstable(finder: &mut Finder<'_>, cards: &[NodeCard], relays: &Relays) {
         let Some(most) = cards.iter().filter_map(failures).max() else { continue };
         let nodes = some(cards.iter().filter(|card| failures(card).is_some()).map(|card| &card.name));
         let what = format!(
-            "relay {} or the path to it has failed {most} times lately, so it is avoided by {nodes}",
+            "relay {} or the path to it has failed {most} times recently, so it is being avoided by {nodes}",
             relay.name
         );
-        let next = "It is used again after at most 5 min without a failure. Read its log, and check its network";
+        let next = "Nodes use it again after at most 5 min without a failure. Check its log and its network";
         finder.add(Severity::AtRisk, "RELAY_UNSTABLE", format!("relay {}", relay.name), what, next);
     }
 }
@@ -123,8 +127,9 @@ fn one_domain(finder: &mut Finder<'_>, cards: &[NodeCard], relays: &Relays) {
     }
     let names: Vec<&str> =
         [first].into_iter().chain(others.iter().map(|(name, _)| *name)).map(String::as_str).collect();
-    let what = format!("all {circuits} circuits are carried in one failure domain, by {}", names.join(" and "));
-    let next = "They move automatically if it fails. To spread them, add a nearby relay in another domain. See why: postroad explain";
+    let what = format!("all {circuits} circuits go through one failure domain, on {}", names.join(" and "));
+    let next = "They fail over automatically if it fails. To spread them, add a nearby relay in another domain. See \
+                why: postroad explain";
     finder.add(Severity::Ok, "ONE_DOMAIN_CARRIES_ALL", "relays".to_owned(), what, next);
 }
 
@@ -242,7 +247,7 @@ pub(crate) mod tests {
             stats.watch.certificate_failure = Some("n1 refused".to_owned());
         }));
         assert_eq!(code, "CERTIFICATE_ENDING");
-        assert_eq!(what, "the certificate of web ends in 20 h and was not renewed: n1 refused");
+        assert_eq!(what, "the certificate of web expires in 20 h and was not renewed: n1 refused");
         assert_eq!(changed(|vitals| vitals.watch.certificate_expires = NOW.after(Duration::from_hours(25))), []);
     }
 
@@ -257,7 +262,7 @@ pub(crate) mod tests {
         let (code, what) = one(ends(71, 50));
         assert_eq!(
             (code.as_str(), what.as_str()),
-            ("POLICY_LEASE_ENDING", "the policy lease of web ends in 50 min and was not renewed")
+            ("POLICY_LEASE_ENDING", "the policy lease of web expires in 50 min and was not renewed")
         );
         assert_eq!(ends(71, 61), []);
         assert_eq!(ends(0, 50), [], "a lease of an hour that was just issued");
@@ -269,7 +274,7 @@ pub(crate) mod tests {
         for (node, count) in [(3, 4), (4, 2)] {
             fleet.cards[node].heard.stats.as_mut().unwrap().failing_relays = vec![(NodeId(2), count), (NodeId(3), 2)];
         }
-        let what = "relay fra or the path to it has failed 4 times lately, so it is avoided by web";
+        let what = "relay fra or the path to it has failed 4 times recently, so it is being avoided by web";
         assert_eq!(one(said(&fleet.cards, &fleet.relays)), ("RELAY_UNSTABLE".to_owned(), what.to_owned()));
     }
 
@@ -319,7 +324,7 @@ pub(crate) mod tests {
         let (code, what) = one(over(&[7, 8]));
         assert_eq!(
             (code.as_str(), what.as_str()),
-            ("ONE_DOMAIN_CARRIES_ALL", "all 2 circuits are carried in one failure domain, by fra-1 and fra-2")
+            ("ONE_DOMAIN_CARRIES_ALL", "all 2 circuits go through one failure domain, on fra-1 and fra-2")
         );
         assert_eq!(over(&[7, 9]), [], "they are spread");
         assert_eq!(over(&[7]), [], "one circuit cannot be spread");

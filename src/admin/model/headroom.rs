@@ -131,17 +131,17 @@ fn lack(relay: &RelayHeadroom, knows_bandwidth: bool) -> Option<String> {
     let name = &relay.relay;
     let Some(successor) = &relay.successor else {
         return Some(format!(
-            "No other ready relay is reached by all nodes of {name}. Open their firewalls, or add a relay: postroad \
-             relay add NAME --advertise HOST:PORT"
+            "No other ready relay is reachable from all the nodes that use {name}. Open their firewalls, or add a \
+             relay: postroad relay add NAME --advertise HOST:PORT"
         ));
     };
     match relay.headroom_percent {
-        Some(..0) => {
-            Some(format!("{successor} could not carry the load of {name} too. Give it more bandwidth, or add a relay"))
-        }
-        None if knows_bandwidth => {
-            Some(format!("The load of {name} or the room at {successor} is unknown. See why: postroad diagnose"))
-        }
+        Some(..0) => Some(format!(
+            "{successor} could not handle the additional load of {name}. Give it more bandwidth, or add a relay"
+        )),
+        None if knows_bandwidth => Some(format!(
+            "The load of {name} or the spare capacity of {successor} is unknown. See why: postroad diagnose"
+        )),
         _ => None,
     }
 }
@@ -151,7 +151,8 @@ fn failure(relay: &Relay, nodes: &[&NodeStats]) -> Option<String> {
     (!missing.is_empty()).then(|| {
         let name = &relay.name;
         format!(
-            "{name} is unreachable from {missing}. Mend that before you rebalance or raise a spread: postroad diagnose"
+            "{name} is unreachable from {missing}. Fix this before you rebalance or increase a spread: postroad \
+             diagnose"
         )
     })
 }
@@ -168,7 +169,7 @@ fn refusals(relay: &Relay, own: &NodeStats) -> Option<String> {
     let refused = refused.fold(0_u64, |sum, count| sum.saturating_add(*count));
     (refused >= OFTEN.max(service.admitted / 100)).then(|| {
         let name = &relay.name;
-        format!("{name} has refused {refused} requests under load. Give it more CPU and memory, or add a relay")
+        format!("{name} rejected {refused} requests under load. Give it more CPU and memory, or add a relay")
     })
 }
 
@@ -199,13 +200,16 @@ mod tests {
         assert_eq!(headroom, [(Some("fra"), Some(37)), (Some("par"), Some(25)), (Some("fra"), Some(25))]);
         assert_eq!((roomy.passed, roomy.largest_spread, roomy.advice.len()), (true, 3, 0));
         let tight = tested(&overview, &["web", "db"], Some(40_000));
-        assert!(!tight.passed && tight.advice[0].starts_with("par could not carry the load of fra"), "{tight:?}");
+        assert!(
+            !tight.passed && tight.advice[0].starts_with("par could not handle the additional load of fra"),
+            "{tight:?}"
+        );
 
         cut(&mut overview, "web", "ams", "no answer");
         cut(&mut overview, "db", "par", "no answer");
         let split = tested(&overview, &["web", "db"], None);
         assert_eq!((split.passed, split.largest_spread, &split.relays[1].successor), (false, 1, &None));
-        assert!(split.advice[0].contains("ams is unreachable from web. Mend that before you rebalance"), "{split:?}");
+        assert!(split.advice[0].contains("ams is unreachable from web. Fix this before you rebalance"), "{split:?}");
         assert!(tested(&overview, &["web"], None).passed, "only the chosen nodes count");
     }
 

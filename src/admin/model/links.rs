@@ -214,7 +214,7 @@ impl<'a> Seen<'a> {
             return Some(format!("{} cannot reach the target: {reason}", self.answers.name(node)));
         }
         (self.is_unregistered() && !self.is_new())
-            .then(|| format!("{} has not registered the link at any relay", self.answers.name(node)))
+            .then(|| format!("{} has not registered the link with any relay", self.answers.name(node)))
     }
 
     fn consumer_fault(self, (consumer, address): (NodeId, Option<&str>)) -> Option<String> {
@@ -228,7 +228,7 @@ impl<'a> Seen<'a> {
             return None;
         }
         Some(match [target, consumer].into_iter().find(|node| self.answers.is_silent(*node)) {
-            Some(node) => format!("{} does not answer, and no relay carries a circuit to it", name(node)),
+            Some(node) => format!("{} is unreachable, and no relay carries a circuit to it", name(node)),
             None => format!("no relay carries a circuit between {} and {}", name(consumer), name(target)),
         })
     }

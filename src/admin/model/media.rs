@@ -53,7 +53,7 @@ pub fn duration(ms: u64) -> String {
 pub fn summary(report: &BalancerReport) -> String {
     let version = report.version.map_or_else(|| "no table".to_owned(), |version| format!("table {version}"));
     let age = report.age_ms.map(|age| format!(", {} old", duration(age))).unwrap_or_default();
-    let refuses = if report.unavailable.is_some() { " · refuses new requests" } else { "" };
+    let refuses = if report.unavailable.is_some() { " · rejecting new requests" } else { "" };
     let up = report.relays.values().filter(|health| health.state == RelayState::Up).count();
     format!(
         "{version}{age}{refuses} · {} up · {}, {} · {}",

@@ -112,10 +112,10 @@ impl Trace {
 
     /// A one-line summary.
     pub fn describe(&self) -> String {
-        let Some(began) = self.began else { return format!("{} nodes were asked", self.asked) };
+        let Some(began) = self.began else { return format!("{} nodes were queried", self.asked) };
         let nodes = self.nodes.len();
         format!(
-            "{} steps on {nodes} {} in {}, begun {}",
+            "{} steps on {nodes} {} in {}, started {}",
             format::count(self.steps.len() as u64),
             if nodes == 1 { "node" } else { "nodes" },
             microseconds(self.duration_us),

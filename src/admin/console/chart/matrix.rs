@@ -88,7 +88,8 @@ pub fn draw(matrix: &Matrix<'_>) -> Markup {
     let height = y + 4.0;
     PreEscaped(format!(
         "<svg class=\"matrix\" viewBox=\"0 0 {width:.0} {height:.0}\" width=\"{width:.0}\" height=\"{height:.0}\" \
-         role=\"group\" aria-label=\"Which prober reaches which server; the lists below say what is wrong\">{body}</svg>"
+         role=\"group\" aria-label=\"Reachability of each server from each prober; problems are listed \
+         below\">{body}</svg>"
     ))
 }
 
@@ -347,9 +348,9 @@ mod tests {
         let svg = draw(&matrix).into_string();
         assert_eq!((svg.matches("<g class=\"row ").count(), strips(&matrix).len()), (12, 0));
         for part in [
-            "sgp does not reach nyc-1, nyc-2, nyc-3 and 1 more, which others reach",
+            "sgp cannot reach nyc-1, nyc-2, nyc-3 and 1 more, which other probers can reach",
             "href=\"#prober-nyc-3\"",
-            "fra-4 does not reach sgp-3: connect: no answer within 5000 ms",
+            "fra-4 cannot reach sgp-3: connect: no answer within 5000 ms",
         ] {
             assert!(svg.contains(part), "{part} is not in {svg}");
         }

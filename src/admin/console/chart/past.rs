@@ -60,7 +60,7 @@ pub fn draw(mesh: &Mesh, selected: Option<WallTime>) -> Markup {
     }
     PreEscaped(format!(
         "<svg class=\"past\" viewBox=\"0 0 {WIDTH} {HEIGHT}\" preserveAspectRatio=\"none\" role=\"group\" \
-         aria-label=\"When something was wrong\">{body}</svg>"
+         aria-label=\"Timeline of problems\">{body}</svg>"
     ))
 }
 

@@ -127,8 +127,8 @@ pub fn draw(page: &Trace) -> Markup {
     }
     let Drawing { ground, threads, bars, height, .. } = drawing;
     PreEscaped(format!(
-        "<svg class=\"timeline\" viewBox=\"0 0 {WIDTH} {:.0}\" role=\"img\" aria-label=\"The steps of the trace over time; \
-         the table below says the same\">{ground}{threads}{bars}</svg>",
+        "<svg class=\"timeline\" viewBox=\"0 0 {WIDTH} {:.0}\" role=\"img\" aria-label=\"The steps of the trace over \
+         time; the table below has the same data\">{ground}{threads}{bars}</svg>",
         height + 8.0
     ))
 }
@@ -175,8 +175,8 @@ impl<'a> Drawing<'a> {
             let y = self.height + 5.0;
             let _ = write!(
                 self.ground,
-                "<rect class=\"unheard\" x=\"{LEFT}\" y=\"{y:.0}\" width=\"{:.0}\" height=\"14\" rx=\"3\"/>\
-                 <text class=\"unheard\" x=\"{:.0}\" y=\"{:.0}\">no answer: its steps are unknown</text>",
+                "<rect class=\"unheard\" x=\"{LEFT}\" y=\"{y:.0}\" width=\"{:.0}\" height=\"14\" rx=\"3\"/><text \
+                 class=\"unheard\" x=\"{:.0}\" y=\"{:.0}\">no response: its steps are unknown</text>",
                 RIGHT - LEFT,
                 LEFT + 8.0,
                 y + 11.0
@@ -348,7 +348,7 @@ mod tests {
             text.contains(">self</text>") && text.contains(">api</text>") && text.contains(">par</text>"),
             "{text}"
         );
-        assert!(text.contains("no answer: its steps are unknown"), "{text}");
+        assert!(text.contains("no response: its steps are unknown"), "{text}");
         assert!(text.contains("/actor/node/self?at=7&amp;node=ams") && text.contains("a&lt;b"), "{text}");
         assert_eq!(cut("node/links/link-1", 9), "…s/link-1");
     }

@@ -58,8 +58,8 @@ pub fn draw(topology: &Topology) -> Markup {
     // The last row has no text below it.
     let height = height - 44.0;
     PreEscaped(format!(
-        "<svg class=\"topology\" viewBox=\"0 0 {WIDTH} {height:.0}\" role=\"img\" aria-label=\"Nodes, relays and what moves \
-         over them; the tables below say the same\">{ground}{lines}{words}{boxes}</svg>"
+        "<svg class=\"topology\" viewBox=\"0 0 {WIDTH} {height:.0}\" role=\"img\" aria-label=\"Nodes, relays and \
+         their traffic; the tables below have the same data\">{ground}{lines}{words}{boxes}</svg>"
     ))
 }
 

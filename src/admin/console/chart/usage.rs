@@ -43,14 +43,14 @@ impl Metric {
     fn caption(self, on: Option<&str>) -> String {
         match (self, on) {
             (Self::Requests, None) => "over HTTP".to_owned(),
-            (Self::Requests, Some(node)) => format!("answered by {node}"),
+            (Self::Requests, Some(node)) => format!("served by {node}"),
             (Self::Errors, None) => "status 5xx".to_owned(),
-            (Self::Errors, Some(node)) => format!("status 5xx from {node}, without those of the ingress"),
-            (Self::Latency, None) => "of 95 % of the answers".to_owned(),
-            (Self::Latency, Some(_)) => "of 95 % of the answers, of all placements".to_owned(),
+            (Self::Errors, Some(node)) => format!("status 5xx from {node}, excluding errors from the ingress"),
+            (Self::Latency, None) => "p95".to_owned(),
+            (Self::Latency, Some(_)) => "p95, across all placements".to_owned(),
             (Self::Cpu, None) => "100 % is one core".to_owned(),
             (Self::Cpu, Some(node)) => format!("on {node}; 100 % is one core"),
-            (Self::Memory, None) => "of all replicas".to_owned(),
+            (Self::Memory, None) => "all replicas".to_owned(),
             (Self::Memory, Some(node)) => format!("on {node}"),
         }
     }
@@ -211,12 +211,12 @@ fn notes(usage: &Usage) -> Vec<String> {
         notes.push("This workload has no HTTP address, so requests, errors and latency are not counted.".to_owned());
     }
     if let Some(node) = &usage.only_from {
-        notes.push(format!("The charts have only what {node} has counted, since it could not ask the other nodes."));
+        notes.push(format!("The charts only show data from {node}, because it could not query the other nodes."));
     }
     for (nodes, lacking) in [
-        (&usage.silent, "The charts lack the recent figures of nodes that do not answer"),
-        (&usage.outdated, "The charts lack the figures of nodes that run an older release"),
-        (&usage.restarted, "The charts lack what these nodes counted before their last start or reload"),
+        (&usage.silent, "The charts are missing recent data from unreachable nodes"),
+        (&usage.outdated, "The charts are missing data from nodes that run an older release"),
+        (&usage.restarted, "The charts are missing data from before these nodes last started or reloaded"),
     ] {
         if nodes.is_empty() {
             continue;
@@ -289,8 +289,8 @@ mod tests {
     fn what_is_missing_is_said() {
         for (usage, pictures, expected) in [
             (Usage { has_http: false, ..busy() }, 2, "has no HTTP address"),
-            (Usage { on: Some("a".to_owned()), ..busy() }, 5, "of all placements"),
-            (Usage { silent: vec!["<b>".to_owned()], ..busy() }, 5, "do not answer: &lt;b&gt;."),
+            (Usage { on: Some("a".to_owned()), ..busy() }, 5, "across all placements"),
+            (Usage { silent: vec!["<b>".to_owned()], ..busy() }, 5, "unreachable nodes: &lt;b&gt;."),
             (Usage { outdated: vec!["a".to_owned(); 11], ..busy() }, 5, "a, a and 3 more."),
             (Usage::default(), 2, "CPU in the last hour: no data"),
         ] {

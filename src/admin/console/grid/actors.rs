@@ -124,7 +124,7 @@ pub fn tree(page: &Tree, query: &Query, now: WallTime) -> Grid {
             let (state, word) = describe_condition(branch.condition);
             if branch.condition == ActorCondition::Healthy { status(branch.status) } else { state.named(word) }
         })
-        .column("below it", below)
+        .column("descendants", below)
         .column(">waiting", |branch| nonzero(branch.depth as u64))
         .column(">turns/s", |branch| rate(branch.rate))
         .column(">restarts", |branch| restart_count(branch.restarts))
@@ -160,7 +160,7 @@ fn state(lines: &Lines, title: String) -> Grid {
         grid = grid.line(format!("{mark} {key:<28} {before}{}", line.value).trim_end(), style);
     }
     if lines.left_out > 0 {
-        grid = grid.line(format!("  {} more lines, with --json", lines.left_out), CellStyle::Dim);
+        grid = grid.line(format!("  {} more lines; use --json to see them", lines.left_out), CellStyle::Dim);
     }
     grid
 }
@@ -182,7 +182,7 @@ pub fn actor(page: &Actor) -> Vec<Grid> {
     }
     head = head.line(
         format!(
-            "{} waiting (at most {}), wait p50 {} p99 {}, {} turns/s, busy {} %, {} handled, {} refused, {} restarts",
+            "{} waiting (at most {}), wait p50 {} p99 {}, {} turns/s, busy {} %, {} handled, {} rejected, {} restarts",
             view.depth,
             view.depth_max,
             microseconds(view.wait_p50_us),
@@ -249,7 +249,7 @@ pub fn messages(page: &Actor) -> Grid {
         .column("effects", effects)
         .column(">age", |message| {
             let age = relative_time(WallTime(message.wall_ms), page.now);
-            let tooltip = "Follow this message through actors and nodes".to_owned();
+            let tooltip = "Trace this message through actors and nodes".to_owned();
             cell(age.trim_end_matches(" ago")).to(Target::Trace(message.trace)).tooltip(tooltip)
         })
         .wide_heading("age, trace")

@@ -9,7 +9,7 @@ use crate::{api::types::Audit, console::actions::ConsoleAuditEntry};
 /// The newest `limit` entries of the cluster's audit log.
 pub fn cluster(audit: &Audit, limit: usize) -> Grid {
     Grid::new("Audit")
-        .about("of the whole cluster")
+        .about("cluster-wide")
         .empty("Nothing has been changed yet.")
         .of(audit.lines.iter().take(limit))
         .column(">entry", |entry| count(entry.version))
@@ -23,8 +23,8 @@ pub fn cluster(audit: &Audit, limit: usize) -> Grid {
 /// The actions performed through the console of `node`.
 pub fn console(node: &str, entries: &[ConsoleAuditEntry], now: WallTime) -> Grid {
     Grid::new("Actions")
-        .about(format!("of the console of {node}, with their results"))
-        .empty("This console has not been used for an action yet.")
+        .about(format!("performed in the console of {node}, with their results"))
+        .empty("No actions have been performed in this console yet.")
         .of(entries)
         .column("when", |entry| relative_time(entry.at, now))
         .column("who", |entry| &entry.by)

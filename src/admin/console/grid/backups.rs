@@ -19,7 +19,7 @@ pub(in crate::console) fn backups(page: &WorkloadPage) -> Option<Grid> {
         return None;
     }
     let grid = Grid::new("Backups")
-        .about("the moments to which the data can return")
+        .about("available restore points")
         .lines(listed.iter().copied().flat_map(remarks))
         .of(listed.iter().copied())
         .column("workload", linked_name)
@@ -29,7 +29,7 @@ pub(in crate::console) fn backups(page: &WorkloadPage) -> Option<Grid> {
             nonzero(earlier.count() as u64)
         })
         .column(">held copies", |workload| nonzero(workload.held_copies().count() as u64))
-        .column("their room", |workload| bytes(workload.earlier_bytes))
+        .column("disk usage", |workload| bytes(workload.earlier_bytes))
         .rows(|workload, row| row.key = Some(format!("backups {}", workload.name)))
         .done();
     Some(grid)
@@ -68,8 +68,8 @@ pub(in crate::console) fn moments(workload: &WorkloadStatus, now: WallTime) -> G
         .empty("There is nothing to restore yet.")
         .lines(lines)
         .of(workload.kept_copies.iter().chain(&backup))
-        .column("moment", |moment| format!("{} ago", moment.age()))
-        .column("kept as", Moment::summary)
+        .column("restore point", |moment| format!("{} ago", moment.age()))
+        .column("type", Moment::summary)
         .column("size", |moment| moment.bytes.map(bytes))
         .column("id", |moment| cell(&moment.id).form(&Form::Code))
         .wide("", restore)
@@ -84,8 +84,8 @@ fn schedule(backup: Option<&BackupStatus>, now: WallTime) -> Cell {
         return cell("Backups are off. To turn them on: ").and(command);
     };
     let next = match (&backup.running, &backup.obstacle, backup.next) {
-        (Some(running), ..) => format!("; a backup is under way: {}", running.waits_for),
-        (None, Some(obstacle), _) => format!("; the next backup waits, since {obstacle}"),
+        (Some(running), ..) => format!("; a backup is in progress: {}", running.waits_for),
+        (None, Some(obstacle), _) => format!("; the next backup is waiting because {obstacle}"),
         (None, None, Some(next)) => format!("; the next backup is due {}", relative_time(next, now)),
         (None, None, None) => String::new(),
     };
@@ -105,7 +105,7 @@ fn remarks(workload: &WorkloadStatus) -> Vec<Cell> {
         lines.push(cell(format!("{name}: {}", restore.summary())));
     }
     if let Some(failure) = workload.backup.as_ref().and_then(|backup| backup.failure.as_ref()) {
-        let line = format!("{name}: its backup has failed on {}: {}", failure.node, failure.reason);
+        let line = format!("{name}: its backup failed on {}: {}", failure.node, failure.reason);
         lines.push(cell(line).style(CellStyle::Warn));
     }
     if let Some(damage) = workload.backup.as_ref().and_then(|backup| backup.damage.as_ref()) {
@@ -115,7 +115,8 @@ fn remarks(workload: &WorkloadStatus) -> Vec<Cell> {
         lines.push(cell(held.summary(name)).style(CellStyle::Warn));
     }
     for copy in workload.held_copies() {
-        let line = format!("{name}: a {} is held until: postroad workload data {name} --release", copy.summary());
+        let line =
+            format!("{name}: a {} is kept until you run: postroad workload data {name} --release", copy.summary());
         lines.push(cell(line).style_if(copy.kind == MomentKind::BeforeDeletion, CellStyle::Warn));
     }
     lines

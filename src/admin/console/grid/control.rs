@@ -50,8 +50,8 @@ pub fn summary(view: &ControlView, now: WallTime) -> Grid {
     let since = duration(now.since(view.leads_since));
     let cause = view.cause.as_ref().map_or_else(String::new, |cause| format!(", because {cause}"));
     let head = match view.members.iter().find(|member| Some(member.id) == view.leader) {
-        Some(leader) => cell(format!("{} leads in term {} for {since}{cause}", leader.name, view.term)),
-        None => cell(format!("there is no leader; the newest term is {}", view.term))
+        Some(leader) => cell(format!("{} has been the leader in term {} for {since}{cause}", leader.name, view.term)),
+        None => cell(format!("there is no leader; the latest term is {}", view.term))
             .style(CellStyle::Bad)
             .and(cell(format!(", for {since}{cause}")).wide()),
     };
@@ -97,10 +97,11 @@ pub fn members(page: &Group) -> Grid {
     let if_any = |voter: &Voter, entry: fn(&MemberStatus) -> Option<u64>| {
         voter.own.as_ref().map(|own| entry(own).map_or_else(|| "·".to_owned(), count))
     };
-    let note = "Each member reports its own vote, log and snapshot. The leader reports how far each log matches its own, and when each member last answered.";
+    let note = "Each member reports its own vote, log and snapshot. The leader reports how far each log matches its \
+                own, and when each member last responded.";
     Grid::new("Control plane")
         .about(page.view.as_ref().map(|view| format!("term {}", view.term)))
-        .empty("No control node answers, so the members are not known.")
+        .empty("The members are unknown, because no control node is reachable.")
         .lines((!page.voters.is_empty()).then(|| cell(note).wide()))
         .of(&page.voters)
         .column("node", |voter| node(&voter.name))
@@ -126,8 +127,8 @@ pub fn members(page: &Group) -> Grid {
 
 pub fn terms(page: &Group) -> Grid {
     Grid::new("Terms")
-        .about("as this node has seen them")
-        .empty("This node has seen no new term yet.")
+        .about("as seen by this node")
+        .empty("This node has not seen a new term yet.")
         .of(&page.terms)
         .column(">term", |term| term.term.to_string())
         .column("leader", |term| term.leader.as_ref().map_or_else(|| cell("none").style(CellStyle::Bad), cell))
@@ -149,8 +150,8 @@ pub fn policies(page: &Group) -> Grid {
         .column(">policy", |policy| policy.version.map(count).map_or_else(|| cell("none").style(CellStyle::Warn), cell))
         .column(">behind", |policy| cell(policy.behind.map(nonzero)).style_if(policy.behind > Some(0), CellStyle::Warn))
         .wide(">issued", |policy| cell(policy.issued.map(time)).dim())
-        .column(">lease ends", |policy| policy.lease_ends.map_or_else(|| cell("none").dim(), ends))
-        .column(">certificate ends", |policy| ends(policy.certificate_expires))
+        .column(">lease expires", |policy| policy.lease_ends.map_or_else(|| cell("none").dim(), ends))
+        .column(">certificate expires", |policy| ends(policy.certificate_expires))
         .wide(">renews", |policy| {
             let failed = cell(policy.certificate_failure.as_ref().map(|_| " failed")).style(CellStyle::Bad);
             time(policy.certificate_renews).dim().and(failed).tooltip(policy.certificate_failure.clone())

@@ -14,7 +14,7 @@ pub fn data(page: &WorkloadPage) -> Option<Grid> {
     let all = || page.workloads.iter().filter_map(|workload| Some((workload, workload.data.as_deref()?)));
     all().next()?;
     let grid = Grid::new("Data")
-        .about("an owner runs the replica, and sends copies to a standby")
+        .about("the owner runs the replica and sends copies to the standby")
         .lines(all().flat_map(|(workload, data)| remarks(workload, data, page.now)))
         .of(all())
         .column("workload", |(workload, _)| linked_name(workload))
@@ -23,7 +23,7 @@ pub fn data(page: &WorkloadPage) -> Option<Grid> {
             Some(standby) => host(data, standby),
             None => cell("none").style(CellStyle::Warn),
         })
-        .column("age of the copy", |(_, data)| age(data))
+        .column("copy age", |(_, data)| age(data))
         .column("size", |(_, data)| data.copy.map(|copy| bytes(copy.bytes)))
         .column("last pause", |(_, data)| pause(data))
         .column("sending", |(_, data)| {
@@ -63,7 +63,7 @@ fn remarks(workload: &WorkloadStatus, data: &DataStatus, now: WallTime) -> Vec<C
         let node = &replaced.node;
         let since = relative_time(replaced.since, now);
         cell(format!(
-            "{name}: {node} was replaced {since}, and keeps its old data until: postroad workload data {name} \
+            "{name}: {node} was replaced {since}, and keeps its old data until you run: postroad workload data {name} \
              --discard {node}"
         ))
     });

@@ -20,11 +20,11 @@ pub fn diagnosis(diagnosis: &Diagnosis) -> [Grid; 2] {
         .column("finding", |check| cell(check.relay.as_ref().map(|relay| format!("{relay}: "))).and(&check.finding))
         .done();
     let steps = (1_u32..).zip(&diagnosis.steps).flat_map(|(number, step)| wrap(&format!("{number}. "), step));
-    let mut next = Grid::new("What to do").lines(steps.map(cell));
+    let mut next = Grid::new("Next steps").lines(steps.map(cell));
     if diagnosis.checks.iter().all(|check| check.verdict == Verdict::Ok) {
-        next = next.line("Nothing: every check has passed.", CellStyle::Good);
+        next = next.line("All checks passed.", CellStyle::Good);
     } else if diagnosis.steps.is_empty() {
-        next = next.line("No cause is known yet. Check again in ten seconds: postroad diagnose", CellStyle::Warn);
+        next = next.line("No cause found yet. Check again in ten seconds: postroad diagnose", CellStyle::Warn);
     }
     [checks, next]
 }

@@ -14,7 +14,7 @@ pub fn explain(page: &Explanation) -> Vec<Grid> {
     grids.push(relay_loss(page, ""));
     grids.extend(page.circuits.iter().map(circuit));
     if !page.silent.is_empty() {
-        grids.push(Grid::default().line(format!("no answer from {}", page.silent.join(", ")), CellStyle::Warn));
+        grids.push(Grid::default().line(format!("no response from {}", page.silent.join(", ")), CellStyle::Warn));
     }
     grids
 }
@@ -22,8 +22,8 @@ pub fn explain(page: &Explanation) -> Vec<Grid> {
 /// Each relay of a link, with its round-trip time from both ends, its role, and the reason for that role.
 pub fn assignment(page: &Explanation) -> Grid {
     let cost = |node: &str, us: Option<u64>| format!("{node} {}", us.map_or_else(|| "-".to_owned(), microseconds));
-    Grid::new("Relays of the link")
-        .about("round trips, and what follows from them")
+    Grid::new("Relays for this link")
+        .about("round-trip times and the resulting roles")
         .lines(page.price.iter().map(|price| cell(price).dim()))
         .whole()
         .of(&page.assignment)
@@ -46,14 +46,16 @@ pub fn assignment(page: &Explanation) -> Grid {
 /// The effect of each relay failing. `chosen` is the relay that the page is about.
 pub fn relay_loss(page: &Explanation, chosen: &str) -> Grid {
     Grid::new("If a relay failed now")
-        .about("predicted by the failover code itself")
+        .about("simulated with the actual failover logic")
         .of(&page.relay_loss)
-        .column("if it dies", |loss| cell(&loss.relay).to(Target::Relay(loss.relay.clone())))
+        .column("if it fails", |loss| cell(&loss.relay).to(Target::Relay(loss.relay.clone())))
         .wide_heading("relay")
-        .column(">circuits move", |loss| nonzero(loss.moving as u64))
+        .column(">circuits moved", |loss| nonzero(loss.moving as u64))
         .column(">with flows", |loss| nonzero(loss.flows))
-        .wide_heading("flows on them")
-        .column(">circuits wait", |loss| cell(nonzero(loss.waiting as u64)).style_if(loss.waiting > 0, CellStyle::Bad))
+        .wide_heading("affected flows")
+        .column(">circuits waiting", |loss| {
+            cell(nonzero(loss.waiting as u64)).style_if(loss.waiting > 0, CellStyle::Bad)
+        })
         .column(">spare relays left", |loss| {
             cell(loss.can_lose.to_string()).style_if(loss.can_lose == 0, CellStyle::Warn)
         })
@@ -75,17 +77,17 @@ pub fn circuit(circuit: &CircuitExplanation) -> Grid {
         .lines([note(circuit)])
         .of(&circuit.choices)
         .column("relay", |choice| cell(&choice.relay).and(choice.carries.then(|| Cell::star("carries"))))
-        .column("may carry", |choice| {
+        .column("usable", |choice| {
             if choice.candidate {
                 State::Good.named("yes")
             } else {
-                State::Bad.named("no").and(cell(": its last probe was not answered").wide())
+                State::Bad.named("no").and(cell(": its last probe got no response").wide())
             }
         })
         .column(">round trip", |choice| choice.round_trip_us.map(microseconds))
         .column("drawbacks", |choice| cell(against(choice)).dim().layout(Layout::Wrap))
         .column(">rank", |choice| choice.place.map(|place| format!("{place}.")))
-        .column("if it dies", |choice| match &choice.on_loss {
+        .column("if it fails", |choice| match &choice.on_loss {
             Outcome::Stays => cell("stays").dim(),
             Outcome::Moves { to } => cell("moves to ").and(cell(to).form(&Form::Strong)),
             Outcome::Waits => cell("waits").style(CellStyle::Bad),
@@ -122,7 +124,7 @@ fn against(choice: &RankedRelay) -> String {
     let reasons = [
         (choice.last_resort, "draining, or its MTU is too small"),
         (choice.shares_domain && !choice.carries, "shares a failure domain"),
-        (choice.unheard, "no answer since the stall began"),
+        (choice.unheard, "no response since the stall began"),
     ];
     reasons.into_iter().filter_map(|(holds, reason)| holds.then_some(reason)).collect::<Vec<_>>().join(", ")
 }

@@ -61,7 +61,7 @@ pub fn health(page: &Mesh) -> Vec<Grid> {
                 .filter(|_| row.server.state != ServerState::Ok)
                 .map(|since| duration(page.now.since(since)))
         })
-        .column("result of each prober", |row| findings(row, &matrix.zones))
+        .column("result per prober", |row| findings(row, &matrix.zones))
         .rows(|server_row, row| {
             row.style = style(server_row);
             row.target = server_row.server.node.clone().map(Target::Node);
@@ -74,7 +74,7 @@ pub fn health(page: &Mesh) -> Vec<Grid> {
 pub fn changes(page: &Mesh, limit: usize) -> Grid {
     Grid::new("Changes")
         .about("newest first")
-        .empty("No server has ever been taken out of its routes.")
+        .empty("No server has ever been removed from its routes.")
         .of(page.events.iter().take(limit))
         .column(">when", |event| cell(relative_time(event.at, page.now)).dim().tooltip(time_of_day(event.at)))
         .column("server", |event| event.server.as_str())
@@ -88,7 +88,7 @@ pub fn changes(page: &Mesh, limit: usize) -> Grid {
 
 /// The problems that need attention, each with its cause and what would resolve it (MH-24).
 fn wrong(matrix: &Matrix<'_>, now: WallTime) -> Option<Grid> {
-    let mut grid = Grid::new("What is wrong");
+    let mut grid = Grid::new("Problems");
     for zone in matrix.zones.iter().filter_map(Zone::describe) {
         grid = grid.line(zone, CellStyle::Bad);
     }
@@ -98,7 +98,7 @@ fn wrong(matrix: &Matrix<'_>, now: WallTime) -> Option<Grid> {
     for row in matrix.rows.iter().filter(|row| row.needs_attention()) {
         let server = row.server;
         let since = server.since.map_or_else(String::new, |since| format!(" for {}", duration(now.since(since))));
-        let why = row.cause().unwrap_or_else(|| "its node does not answer".to_owned());
+        let why = row.cause().unwrap_or_else(|| "its node is unreachable".to_owned());
         grid = grid.line(format!("{} {}{since}: {why}", server.name, server.state.as_str()), style(row));
         if let Some(host) = &server.host {
             grid = grid.line(format!("    {}", host_line(host)), CellStyle::Dim);
@@ -122,10 +122,10 @@ mod tests {
         for part in [
             "fra xoxx  nyc xxxx  sgp xxxx",
             "fra ·-··  nyc o·x?  sgp xxxx",
-            "sgp does not reach nyc-1, nyc-2, nyc-3 and 1 more, which others reach",
+            "sgp cannot reach nyc-1, nyc-2, nyc-3 and 1 more, which other probers can reach",
             "the votes of nyc-3, which alone misses 7 servers and reaches 3, are ignored",
             "sgp-3 marked for 12 min: 1 of ",
-            " probers fails now (fra-4): connect: no answer within 5000 ms",
+            " probers currently fails (fra-4): connect: no answer within 5000 ms",
             "    it ends 5 min after the last such failure",
         ] {
             assert!(text.contains(part), "{part} is not in\n{text}");

@@ -35,15 +35,15 @@ pub fn standalone(report: &BalancerReport) -> Vec<Grid> {
     let [moves, refused, redirects] = [totals.moves, totals.refusals, totals.redirects].map(count);
     let summary = Grid::new("Media balancer")
         .line(media::summary(report), CellStyle::Plain)
-        .line(format!("{moves} moved, {refused} refused, {redirects} redirected"), CellStyle::Plain)
+        .line(format!("{moves} moved, {refused} rejected, {redirects} redirected"), CellStyle::Plain)
         .lines(refusal_lines("it", report));
     vec![summary, relays(&media::relays(report, None)), namespaces(&report.namespaces)]
 }
 
 /// Describes what a balancer is rejecting, and why.
 pub fn refusals(name: &str, report: &BalancerReport) -> Vec<String> {
-    let requests = report.unavailable.iter().map(|why| format!("{name} refuses new requests: {why}"));
-    requests.chain(report.refused_snapshot.iter().map(|why| format!("{name} has refused an update: {why}"))).collect()
+    let requests = report.unavailable.iter().map(|why| format!("{name} is rejecting new requests: {why}"));
+    requests.chain(report.refused_snapshot.iter().map(|why| format!("{name} rejected an update: {why}"))).collect()
 }
 
 fn refusal_lines(name: &str, report: &BalancerReport) -> Vec<Cell> {
@@ -56,16 +56,19 @@ pub fn summary(status: &AgentStatus) -> Grid {
     if let Some(VersionStatus { version, at, reason, .. }) = status.versions.first() {
         grid = grid.line(format!("{version} · {} · {reason}", relative_time(*at, status.now)), CellStyle::Plain);
     }
-    let Some(table) = &status.table else { return grid.line("no media table names this node", CellStyle::Warn) };
+    let Some(table) = &status.table else { return grid.line("this node is not in any media table", CellStyle::Warn) };
     let limit = format!("{} mode · maximum age {} s", mode_name(table.mode), table.max_age_seconds);
     match status.versions.iter().find_map(|version| Some((version.version, version.slowest.as_ref()?))) {
         Some((version, slowest)) => {
-            let took =
-                format!("{version} took {} to the slowest balancer, {}", duration(slowest.after_ms), slowest.balancer);
+            let took = format!(
+                "{version} took {} to reach the slowest balancer, {}",
+                duration(slowest.after_ms),
+                slowest.balancer
+            );
             let is_close = u128::from(slowest.after_ms) > table.max_age().as_millis() / 2;
             grid.line(format!("{limit} · {took}"), if is_close { CellStyle::Warn } else { CellStyle::Plain })
         }
-        None => grid.line(format!("{limit} · the time to the slowest balancer is not known"), CellStyle::Plain),
+        None => grid.line(format!("{limit} · propagation time unknown"), CellStyle::Plain),
     }
 }
 
@@ -108,13 +111,13 @@ pub fn balancers(status: &AgentStatus) -> Grid {
             return refusal_lines(name, report);
         }
         let since = balancer.heard_ms.map_or_else(|| "to this leader".to_owned(), |ms| format!("for {}", duration(ms)));
-        let line = format!("{name} has not reported {since}; past the maximum age it refuses new requests");
+        let line = format!("{name} has not reported {since}; after the maximum age, it rejects new requests");
         vec![cell(line).style(balancer_state(balancer, current).1.style())]
     });
     Grid::new("Balancers")
         .class("media")
         .lines(problems)
-        .lines(status.balancers.is_empty().then(|| cell("the table names no balancer").style(CellStyle::Warn)))
+        .lines(status.balancers.is_empty().then(|| cell("the table lists no balancers").style(CellStyle::Warn)))
         .of(&status.balancers)
         .column("balancer", |balancer| balancer.name.as_str())
         .column("state", |balancer| {
@@ -134,7 +137,7 @@ pub fn balancers(status: &AgentStatus) -> Grid {
         .column(">clients", |balancer| totals(balancer).map(|totals| nonzero(totals.clients)))
         .column(">bytes", |balancer| totals(balancer).map(|totals| bytes(totals.bytes)))
         .column(">moved", |balancer| totals(balancer).map(|totals| nonzero(totals.moves)))
-        .column(">refused", |balancer| totals(balancer).map(|totals| nonzero(totals.refusals)))
+        .column(">rejected", |balancer| totals(balancer).map(|totals| nonzero(totals.refusals)))
         .column(">redirected", |balancer| totals(balancer).map(|totals| nonzero(totals.redirects)))
         .rows(|balancer, row| row.target = Some(Target::Node(balancer.name.to_string())))
         .done()
@@ -154,17 +157,16 @@ pub fn balancer_state(balancer: &BalancerStatus, current: Option<Version>) -> (&
 pub fn placed(status: &AgentStatus) -> Grid {
     let mut grid = namespaces(&status.namespaces);
     if status.table.as_ref().is_some_and(|table| table.mode == Mode::Redirect) {
-        grid = grid.line("balancers do not see what redirected clients watch", CellStyle::Dim);
+        grid = grid.line("balancers cannot see what redirected clients are watching", CellStyle::Dim);
     }
     let silent =
         some(status.balancers.iter().filter(|balancer| balancer.is_silent).map(|balancer| balancer.name.as_str()));
     if !silent.is_empty() {
-        grid = grid
-            .line(format!("the traffic through {silent} is not known, so these figures leave it out"), CellStyle::Warn);
+        grid = grid.line(format!("these figures exclude {silent}, whose traffic is unknown"), CellStyle::Warn);
     }
     if status.overflow > 0 {
         let moved = plural(status.overflow as u64, "namespace");
-        grid = grid.line(format!("the load limit has moved {moved} to other relays"), CellStyle::Plain);
+        grid = grid.line(format!("the load limit moved {moved} to other relays"), CellStyle::Plain);
     }
     grid
 }
@@ -179,7 +181,7 @@ fn namespaces(loads: &[NamespaceLoad]) -> Grid {
         .column(">viewers", |load| nonzero(load.viewers.into()))
         .column(">publishers", |load| nonzero(load.publishers.into()))
         .column(">bytes", |load| bytes(load.bytes))
-        .column("why there", |load| cell(&load.reason).layout(Layout::Wrap))
+        .column("reason", |load| cell(&load.reason).layout(Layout::Wrap))
         .done()
 }
 

@@ -80,8 +80,8 @@ pub fn relays<'a>(relays: &'a Relays, cards: &[NodeCard]) -> Columns<&'a Relay> 
     });
     let invite = cell("postroad relay add NAME --advertise HOST:PORT").form(&Form::Code);
     Grid::new("Relays")
-        .about(format!("{} independent, {} off the control nodes", relays.independent, relays.off_control))
-        .empty(cell("There is no relay yet. Add one: ").and(invite))
+        .about(format!("{} independent, {} not on control nodes", relays.independent, relays.off_control))
+        .empty(cell("No relays yet. Add one: ").and(invite))
         .lines(shared)
         .of(&relays.list)
         .column("relay", |relay| {
@@ -139,7 +139,7 @@ fn usual_buttons(relay: &Relay, now: WallTime) -> Cell {
         buttons = buttons.and(button("Resume", &catalog::RESUME_RELAY, name));
     }
     if is_connected && phase == Some(Phase::Moving) {
-        buttons = buttons.and(button("Force a disconnect", &catalog::DISCONNECT_RELAY, name));
+        buttons = buttons.and(button("Force disconnect", &catalog::DISCONNECT_RELAY, name));
     }
     if !relay.local && (is_empty || has_expired) {
         buttons = buttons.and(button("Remove", &catalog::REMOVE_RELAY, name));
@@ -150,11 +150,11 @@ fn usual_buttons(relay: &Relay, now: WallTime) -> Cell {
 fn rare_buttons(relay: &Relay) -> Vec<Cell> {
     let mut buttons = Vec::new();
     if relay.connected == Some(true) {
-        buttons.push(button("Renew the certificate", &catalog::RENEW_RELAY, &relay.name));
+        buttons.push(button("Renew certificate", &catalog::RENEW_RELAY, &relay.name));
     }
     // A control node only gets a new key after it is lost.
     if !relay.local || relay.connected == Some(false) {
-        buttons.push(button("Re-enrol", &catalog::RE_ENROL_RELAY, &relay.name));
+        buttons.push(button("Re-enroll", &catalog::RE_ENROL_RELAY, &relay.name));
     }
     buttons
 }
@@ -243,7 +243,7 @@ pub fn lanes(cards: &[NodeCard]) -> Option<Grid> {
 }
 
 pub fn refusals(page: &Overview) -> Option<Grid> {
-    let grid = Grid::new("Connections refused at this node")
+    let grid = Grid::new("Connections rejected by this node")
         .about("since it started")
         .of(page.refusals())
         .column("reason", |(_, code, _)| cell(code).form(&Form::Code))
@@ -255,12 +255,12 @@ pub fn refusals(page: &Overview) -> Option<Grid> {
 
 pub fn stalls(page: &Overview) -> Option<Grid> {
     let grid = Grid::new("Stalls of this node's flows")
-        .about("until data moved again")
+        .about("time until traffic resumed")
         .of(&page.flows.stalls)
         .column("cause", |stall| &stall.cause)
         .column(">times", |stall| nonzero(stall.count))
-        .column(">half within", |stall| within(stall, 50))
-        .column(">99 % within", |stall| within(stall, 99))
+        .column(">p50", |stall| within(stall, 50))
+        .column(">p99", |stall| within(stall, 99))
         .rows(|stall, row| row.key = Some(format!("stall {}", stall.cause)));
     (!page.flows.stalls.is_empty()).then(|| grid.done())
 }
@@ -278,12 +278,12 @@ mod tests {
         let page = fleet();
         let later = page.now.after(Duration::from_hours(1));
         for (local, connected, phase, removable_after, expected) in [
-            (false, true, None, None, "Drain, Renew the certificate, Re-enrol"),
-            (false, true, Some(Phase::Moving), None, "Resume, Force a disconnect, Renew the certificate, Re-enrol"),
-            (false, true, Some(Phase::Over), None, "Resume, Remove, Renew the certificate, Re-enrol"),
-            (true, true, Some(Phase::Over), None, "Resume, Renew the certificate"),
-            (false, false, Some(Phase::Pending), Some(later), "Re-enrol"),
-            (false, false, None, Some(page.now), "Drain, Remove, Re-enrol"),
+            (false, true, None, None, "Drain, Renew certificate, Re-enroll"),
+            (false, true, Some(Phase::Moving), None, "Resume, Force disconnect, Renew certificate, Re-enroll"),
+            (false, true, Some(Phase::Over), None, "Resume, Remove, Renew certificate, Re-enroll"),
+            (true, true, Some(Phase::Over), None, "Resume, Renew certificate"),
+            (false, false, Some(Phase::Pending), Some(later), "Re-enroll"),
+            (false, false, None, Some(page.now), "Drain, Remove, Re-enroll"),
         ] {
             let drain = phase.map(|phase| {
                 let progress = Progress { phase, circuits: 0, flows: 0, unreported: std::collections::BTreeSet::new() };

@@ -23,8 +23,8 @@ pub(super) const fn state(rollout: &RolloutStatus) -> State {
 pub fn placements(history: &WorkloadHistory) -> Grid {
     let placements = history.status.as_ref().map(WorkloadStatus::placements).unwrap_or_default();
     Grid::new(format!("Workload {}", history.name))
-        .about("what each node does now")
-        .empty("No replica runs.")
+        .about("current state of each node")
+        .empty("No replicas are running.")
         .of(&placements)
         .column("node", |(node, _)| node)
         .column("replica", |(_, progress)| cell(progress).layout(Layout::Wrap))
@@ -39,7 +39,7 @@ pub fn rollouts(history: &WorkloadHistory) -> Grid {
         let note = match output.as_deref() {
             _ if rollout.error.is_none() && rollout.rollback_error.is_none() => None,
             None => Some("Only control nodes and operators' nodes show the output of replicas."),
-            Some("") => Some("No output was kept with the failure."),
+            Some("") => Some("No output was saved for this failure."),
             Some(_) => Some("The last output before the failure:"),
         };
         let fold = note.map(|note| Fold {
@@ -50,8 +50,8 @@ pub fn rollouts(history: &WorkloadHistory) -> Grid {
         cell(rollout.summary()).layout(Layout::Wrap).fold(fold)
     };
     Grid::new("Rollouts")
-        .about("the latest first; a failed one opens to its replica's output")
-        .empty("There has been no rollout.")
+        .about("newest first; expand a failed rollout to see its replica's output")
+        .empty("No rollouts yet.")
         .of(history.rollouts.iter().rev())
         .column("began", |record| relative_time(record.rollout.began, history.now))
         .column("state", |record| state(&record.rollout).named(record.rollout.state.as_str()))
@@ -64,7 +64,7 @@ pub fn rollouts(history: &WorkloadHistory) -> Grid {
 #[doc(hidden)]
 pub fn describe_revision(history: &WorkloadHistory, revision: &WorkloadRevision) -> String {
     match history.revisions.iter().find(|earlier| Some(earlier.number) == revision.previous) {
-        Some(before) => format!("as {}, but {}", before.number, summary(&before.spec, &revision.spec)),
+        Some(before) => format!("same as {}, except {}", before.number, summary(&before.spec, &revision.spec)),
         None if revision.spec.containers.is_some() => revision.spec.summary(),
         None => quoted(&revision.spec.program.command),
     }
@@ -89,7 +89,7 @@ pub fn revisions(history: &WorkloadHistory, heading: &str, describe: impl Fn(&Wo
         }
         let number = revision.number.to_string();
         Some(button_with(
-            "Roll back to this",
+            "Roll back to this revision",
             &catalog::ROLL_BACK,
             history.name.as_str(),
             &[("revision", number.as_str())],

@@ -41,14 +41,14 @@ pub fn circuits(circuits: &[CircuitLine], name: &impl Fn(NodeId) -> String) -> G
     Grid::new("Circuits")
         .about(circuits.len().to_string())
         .empty(
-            cell("There is no circuit. Nodes open one when they share a link: ")
+            cell("No circuits. Nodes open one when they share a link: ")
                 .and(cell("postroad link add").form(&Form::Code)),
         )
         .of(circuits)
         .column("between", |circuit| format!("{} ⇄ {}", name(circuit.one), name(circuit.other)))
         .column("relay", |circuit| match circuit.relay {
             Some(relay) => cell(name(relay)).to(Target::Relay(name(relay))),
-            None => cell("waits for a relay").style(CellStyle::Bad),
+            None => cell("waiting for a relay").style(CellStyle::Bad),
         })
         .column(">flows", |circuit| nonzero(circuit.flows))
         .column(">carried", |circuit| format::bytes(circuit.bytes))

@@ -25,7 +25,7 @@ pub fn gaps(page: &Trace) -> impl Iterator<Item = String> {
     let silent = page
         .silent
         .iter()
-        .map(|silent| format!("{} does not answer, so its steps are missing: {}", silent.node, silent.reason));
+        .map(|silent| format!("{} is unreachable, so its steps are missing: {}", silent.node, silent.reason));
     silent.chain(page.cut.iter().map(|node| format!("{node} has more steps than are shown")))
 }
 
@@ -34,14 +34,14 @@ pub fn trace(page: &Trace) -> Grid {
     let depths = depths(&page.steps);
     Grid::new(cell(format!("Trace {}", page.id)).narrow().and(cell("Steps").wide()))
         .about("by the nodes' wall clocks")
-        .empty("No node has a message of this trace. Journals keep only the last messages of an actor.")
+        .empty("No messages found for this trace. Journals only keep each actor's most recent messages.")
         .class("steps")
         .lines([cell(page.describe()).dim().narrow()])
         .lines(gaps(page).map(|gap| cell(gap).style(CellStyle::Warn).narrow()))
         .of(page.steps.iter().enumerate())
         .column(">after", |(_, step)| microseconds(step.after_us))
         .column("node", |(_, step)| cell(&step.node).to(Target::Node(step.node.clone())))
-        .narrow("who and what", |(at, step)| {
+        .narrow("actor and message", |(at, step)| {
             let place = step.place.strip_prefix("node/").unwrap_or(&step.place);
             format!("{}{place} {}", " ".repeat(depths[at].min(DEPTH_MAX)), step.kind)
         })

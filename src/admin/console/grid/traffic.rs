@@ -90,7 +90,7 @@ pub fn links(page: &Links) -> Grid {
             if cause.links == 1 { cause.names.clone() } else { format!("{} links ({})", cause.links, cause.names) };
         cell(format!("{links}: {}", cause.why)).style(state(cause.state).style()).narrow()
     });
-    listing("Links", &page.excerpt, page.links.len(), cell("There is no link yet. Add one: ").and(add))
+    listing("Links", &page.excerpt, page.links.len(), cell("No links yet. Add one: ").and(add))
         .lines(causes)
         .of(&page.links)
         .column("link", |link| cell(&link.name).to(explain(explained(link))))
@@ -125,7 +125,7 @@ pub fn addresses(page: &Addresses) -> Grid {
         _ => Target::Page("/workloads".to_owned(), Query::default()),
     };
     let causes = page.addresses.iter().filter(|address| !address.why.is_empty());
-    listing("Addresses", &page.excerpt, page.addresses.len(), cell("There is no HTTP address yet. Add one: ").and(add))
+    listing("Addresses", &page.excerpt, page.addresses.len(), cell("No HTTP addresses yet. Add one: ").and(add))
         .lines(causes.map(|address| {
             cell(format!("{}: {}", key(address), address.why)).style(state(address.state).style()).narrow()
         }))
@@ -186,7 +186,7 @@ fn routing(balancer: &Balancer) -> Cell {
 
 pub fn balancers(page: &Balancers) -> Grid {
     let add = command("postroad balancer add NAME --to ID=HOST:PORT --on NODE");
-    let empty = cell("There is no balancer yet. Add one for a database: ").and(add);
+    let empty = cell("No balancers yet. Add one for a database: ").and(add);
     let causes = page.balancers.iter().filter_map(|balancer| {
         let line = format!("{} on {}: {}", balancer.name, balancer.node, balancer.why.as_ref()?);
         Some(cell(line).style(state(balancer.state).style()).narrow())
@@ -221,7 +221,7 @@ fn lag(backend: &Backend) -> Option<String> {
 /// The backends of the balancers on the page, if they have any.
 pub fn backends(page: &Balancers) -> Option<Grid> {
     let grid = Grid::new("Backends")
-        .about("as each balancer finds them")
+        .about("as seen by each balancer")
         .class("traffic")
         .whole()
         .of(page.balancers.iter().flat_map(|balancer| balancer.backends.iter().map(move |backend| (balancer, backend))))

@@ -26,7 +26,7 @@ pub fn run(status: &UpdateStatus) -> Grid {
     Grid::new("Update")
         .about("the latest run")
         .lines(notes.chain(summary.flatten().map(Cell::from)))
-        .empty(if status.run.is_some() { "No node takes part." } else { "No update has been started." })
+        .empty(if status.run.is_some() { "The update includes no nodes." } else { "No update has been started." })
         .of(nodes())
         .column("node", |node| node.name.as_str())
         .column("role", |node| node.kind.as_str())

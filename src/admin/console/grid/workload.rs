@@ -56,9 +56,9 @@ pub fn workloads(page: &WorkloadPage) -> Grid {
     });
     let add = cell("postroad workload add NAME --run COMMAND --on any").form(&Form::Code);
     Grid::new("Workloads")
-        .about("programs that move when their node dies")
+        .about("programs that fail over when their node goes down")
         .class("traffic")
-        .empty(cell("There is no workload yet. Add one: ").and(add))
+        .empty(cell("No workloads yet. Add one: ").and(add))
         .lines(reasons)
         .lines(rollouts)
         .lines(originals)
@@ -85,7 +85,7 @@ pub fn workloads(page: &WorkloadPage) -> Grid {
 /// The nodes that are first in line to replace a lost replica, according to the verdict.
 fn successors(workload: &WorkloadStatus) -> Cell {
     if workload.lacks_majority_for_takeover() {
-        return cell("none, without a majority").style(CellStyle::Warn);
+        return cell("none, no quorum").style(CellStyle::Warn);
     }
     let Some(verdict) = &workload.verdict else {
         let standby = workload.data.as_ref().and_then(|data| data.promotable());
@@ -142,7 +142,7 @@ pub fn summary(workloads: &[&WorkloadStatus]) -> Grid {
     let grid = Grid::default()
         .class("traffic")
         .whole()
-        .empty(cell("There is no workload yet. Add one: ").and(add))
+        .empty(cell("No workloads yet. Add one: ").and(add))
         .of(workloads.iter().copied())
         .column("workload", linked_name)
         .column("state", |workload| state(workload.state).named(workload.state.as_str()))
@@ -254,7 +254,7 @@ mod tests {
     #[test]
     fn a_note_begins_with_the_weakness() {
         let data: DataStatus = serde_json::from_value(json!({ "standby": "b", "copy": { "age_seconds": 5 } })).unwrap();
-        let note = data_notes(&data, Some("a takeover needs your promotion"));
-        assert!(note.starts_with("a takeover needs your promotion; the copy on b is "), "{note}");
+        let note = data_notes(&data, Some("failover requires a manual promotion"));
+        assert!(note.starts_with("failover requires a manual promotion; the copy on b is "), "{note}");
     }
 }

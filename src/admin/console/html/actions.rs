@@ -39,8 +39,8 @@ pub struct Shown<'a> {
 /// The number of audit entries on the page.
 const AUDIT_SHOWN: usize = 50;
 
-const REMOVAL: &str = "A drained or offline remote relay leaves the cluster for good. Its host keeps its service: stop it \
-                       there, and run postroad leave --forget.";
+const REMOVAL: &str = "Permanently removes a drained or offline remote relay from the cluster. The service stays on \
+                       its host: stop it there, and run postroad leave --forget.";
 
 /// Renders the page. If actions are disabled, it explains how to enable them.
 pub fn render(page: &Shown<'_>, query: &Query) -> Markup {
@@ -49,7 +49,7 @@ pub fn render(page: &Shown<'_>, query: &Query) -> Markup {
         @if page.may { (forms(page, query)) } @else {
             p.note {
                 "This page is read-only. To restart actors here, start the node with " code { "console.act = \"on\"" }
-                " and make a token: " code { "postroad console --make-token NAME" }
+                " and create a token: " code { "postroad console --make-token NAME" }
             }
         }
         (section(&audit::console(page.node, page.lines, page.now), query))
@@ -61,19 +61,19 @@ pub fn render(page: &Shown<'_>, query: &Query) -> Markup {
 pub(in crate::console) fn from_afar(audit: Option<&Audit>, node_page: &str, query: &Query) -> Markup {
     html! {
         (heading())
-        p.note { "With a token, " a href=(node_page) { "the node's own console" } " restarts actors." }
+        p.note { "With a token, " a href=(node_page) { "the node's own console" } " can restart actors." }
         (cluster_audit(audit, query))
     }
 }
 
 fn heading() -> Markup {
-    html! { div.head { h1 { "Act" small { "the buttons stand beside what they act on, and the audit names who has used them" } } } }
+    html! { div.head { h1 { "Act" small { "buttons appear next to the items they affect, and the audit log records who used them" } } } }
 }
 
 fn cluster_audit(agreed: Option<&Audit>, query: &Query) -> Markup {
     let grid = match agreed {
         Some(agreed) => audit::cluster(agreed, AUDIT_SHOWN),
-        None => Grid::new("Audit").empty("No control node answers, so the audit log is not available."),
+        None => Grid::new("Audit").empty("The audit log is unavailable, because no control node is reachable."),
     };
     section(&grid, query)
 }

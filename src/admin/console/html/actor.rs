@@ -82,7 +82,7 @@ fn now(actor: &ActorView, query: &Query) -> Markup {
             @if let (Some(kind), Some(ms)) = (&actor.busy_kind, actor.busy_for_ms) {
                 " with " code { (kind) } " from " (parts(&sender(actor.busy_from.as_deref().unwrap_or("outside")), query))
                 " for " (format::duration(std::time::Duration::from_millis(ms)))
-                @if stuck { ". A turn never waits, so the actor is stuck. Its last published state is below" }
+                @if stuck { ". Turns never block, so the actor is stuck. Its last published state is shown below" }
             } @else if let Some(kind) = &actor.last_kind {
                 span.muted { " · last " } code { (kind) }
             }
@@ -103,7 +103,7 @@ fn numbers(actor: &ActorView) -> Markup {
             div { dt { "last minute" } dd { (chart::sparkline(&actor.seconds, "turns")) } }
             div { dt { "busy" } dd { (percent(actor.busy_share)) small { " %" } } }
             div { dt { "handled" } dd { (format::count(actor.handled)) } }
-            div { dt { "refused" } dd.(if actor.refused > 0 { "warn" } else { "" }) { (nonzero(actor.refused)) } }
+            div { dt { "rejected" } dd.(if actor.refused > 0 { "warn" } else { "" }) { (nonzero(actor.refused)) } }
             div { dt { "replaced" } dd { (nonzero(actor.replaced)) } }
             div { dt { "tasks, timers, callers" } dd { (actor.tasks) small { " " (actor.timers) " " (actor.askers) } } }
             div { dt { "restarts" } dd.(if actor.restarts > 0 { "warn" } else { "" }) { (nonzero(actor.restarts)) } }
@@ -134,7 +134,7 @@ fn slider(page: &Actor, query: &Query) -> Markup {
                     @match &past.message {
                         Some(message) => {
                             b { "after " code { (message.kind) } } " from " (parts(&sender(&message.sender), query))
-                            span.muted { " · " (format::relative_time(WallTime(message.wall_ms), page.now)) ", waited " (nanoseconds(message.waited_ns)) " · " a href={ "/trace/" (message.trace) } { "follow it" } }
+                            span.muted { " · " (format::relative_time(WallTime(message.wall_ms), page.now)) ", waited " (nanoseconds(message.waited_ns)) " · " a href={ "/trace/" (message.trace) } { "view trace" } }
                         },
                         None => span.muted { "after event " (past.number) ", which is no longer listed" },
                     }
@@ -153,7 +153,7 @@ fn state(page: &Actor) -> Markup {
                 @match page.shown {
                     Shown::Nothing => "not published yet",
                     Shown::Published => { "published " (age.unwrap_or_default()) " ago" },
-                    Shown::PostMortem => { "the last one before it stopped, " (age.unwrap_or_default()) " ago" },
+                    Shown::PostMortem => { "last published before it stopped, " (age.unwrap_or_default()) " ago" },
                     Shown::Past => { "recomputed from the journal" },
                 }
                 @if page.state.changed > 0 { " · " (page.state.changed) " changed by the last turn" }
@@ -162,7 +162,7 @@ fn state(page: &Actor) -> Markup {
                 p.empty { "An actor publishes its state as soon as it has started." }
             } @else {
                 (lines(&page.state))
-                @if !page.stats.is_null() { h3 { "Counters of its effect handler" } (lines(&crate::model::state::lines(None, &page.stats))) }
+                @if !page.stats.is_null() { h3 { "Effect handler counters" } (lines(&crate::model::state::lines(None, &page.stats))) }
             }
         }
     }
@@ -173,7 +173,7 @@ fn lines(lines: &Lines) -> Markup {
         table.lines {
             tbody { @for line in &lines.lines { (one(line)) } }
         }
-        @if lines.left_out > 0 { p.note { (format::count(lines.left_out as u64)) " more lines; the JSON of this page has all." } }
+        @if lines.left_out > 0 { p.note { (format::count(lines.left_out as u64)) " more lines; see this page's JSON for the rest." } }
     }
 }
 

@@ -46,7 +46,7 @@ fn render(page: &Actors, query: &Query) -> Markup {
                 (carried(query, &["q", "kind", "status", "window", "from"]))
                 input type="search" name="q" value=(query.get("q")) placeholder="Search paths and kinds" aria-label="Search" autocomplete="off";
                 select name="kind" aria-label="Behavior" {
-                    option value="" { "every behavior" }
+                    option value="" { "all behaviors" }
                     @for kind in &page.kinds { option value=(kind) selected[kind == query.get("kind")] { (kind) } }
                 }
                 select name="status" aria-label="State" {
@@ -64,6 +64,6 @@ fn render(page: &Actors, query: &Query) -> Markup {
             (table::body(&grid::actors(page), query))
             (pager(page.first, page.limit, page.found, query))
         }
-        p.note { "Waits, turns per second and busy shares cover the last " (page.window) " s. Waits are rounded to powers of two." }
+        p.note { "Wait times, turns per second and busy percentages cover the last " (page.window) " s. Wait times are rounded to powers of two." }
     }
 }

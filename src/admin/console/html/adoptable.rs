@@ -9,7 +9,7 @@ pub(in crate::console) fn render(page: &AdoptablePage, warnings: &[String]) -> M
     html! {
         @for warning in warnings { p.warning { (warning) } }
         @if page.adoptable.is_empty() {
-            p.empty { "No container or Compose project was found that is not a workload." }
+            p.empty { "No containers or Compose projects to adopt." }
         } @else {
             // On a narrow screen, the rows of this class become cards.
             div.scroll { table.traffic {

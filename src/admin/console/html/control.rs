@@ -53,10 +53,10 @@ fn suspicions(suspicions: &[RelayReachability]) -> Markup {
     html! {
         section {
             h2 { "Unreachable relays" small { "from at least one node" } }
-            @if suspicions.is_empty() { p.empty { "Every node reaches every relay." } }
+            @if suspicions.is_empty() { p.empty { "All nodes can reach all relays." } }
             @else { @for suspicion in suspicions {
                 div.(if suspicion.believed { "suspicion bad" } else { "suspicion warn" }) {
-                    p { b { (suspicion.relay) } @if suspicion.believed { " counts as unreachable" } @else { " still counts as reachable" } }
+                    p { b { (suspicion.relay) } @if suspicion.believed { " is considered unreachable" } @else { " is still considered reachable" } }
                     @let missed = suspicion.unreachable_from.len();
                     @let reached = suspicion.reachable_from.len();
                     p.muted { "Unreachable from " (missed) " of " (missed + reached) " nodes" }

@@ -24,15 +24,15 @@ pub const PAGE: Page = Page {
 fn render(why: &Explanation, query: &Query) -> Markup {
     html! {
         div.head {
-            h1 { "Explain" small { @match &why.about { Some(about) => (about), None => "every circuit on its relay" } } }
+            h1 { "Explain" small { @match &why.about { Some(about) => (about), None => "all circuits and their relays" } } }
             form.search {
                 (carried(query, &["link", "relay"]))
                 select name="link" aria-label="Link" {
-                    option value="" { "every link" }
+                    option value="" { "all links" }
                     @for link in &why.links { option value=(link) selected[link == query.get("link")] { (link) } }
                 }
                 select name="relay" aria-label="Relay" {
-                    option value="" { "every relay" }
+                    option value="" { "all relays" }
                     @for relay in &why.relays { option value=(relay) selected[relay == query.get("relay")] { (relay) } }
                 }
                 button { "Show" }
@@ -47,6 +47,6 @@ fn render(why: &Explanation, query: &Query) -> Markup {
         div.columns {
             @for circuit in &why.circuits { (section(&grid::explain::circuit(circuit), query)) }
         }
-        @if !why.silent.is_empty() { p.warning { "No answer from " (why.silent.join(", ")) ", so some circuits may be missing." } }
+        @if !why.silent.is_empty() { p.warning { "No response from " (why.silent.join(", ")) ", so some circuits may be missing." } }
     }
 }

@@ -106,7 +106,7 @@ pub fn page(frame: &Frame, title: &str, main: &Markup) -> Markup {
                 @if !frame.still && frame.path != "/act" { noscript { meta http-equiv="refresh" content="5"; } }
             }
             body data-path=(frame.path) data-still[frame.still] {
-                a.skip href="#main" { "Skip to the page" }
+                a.skip href="#main" { "Skip to content" }
                 (bar(frame))
                 div #live { (inner(frame, main)) }
                 (keys())
@@ -157,7 +157,7 @@ fn bar(frame: &Frame) -> Markup {
             }
             span.live title="The page is updated live" { span.beat {} span.age { "live" } }
             span.operator {}
-            button.help type="button" title="Keys" aria-label="Keys" { "?" }
+            button.help type="button" title="Keyboard shortcuts" aria-label="Keyboard shortcuts" { "?" }
         }
     }
 }
@@ -200,7 +200,7 @@ fn keys() -> Markup {
         ("/", "search or filter"),
         ("j, k", "next row, previous row"),
         ("Enter", "open the row"),
-        ("[, ]", "previous or next: message, moment, or page of a list"),
+        ("[, ]", "previous or next: message, point in time, or page of a list"),
         ("f", "open the trace of the row's message"),
         ("n, p", "next node, previous node"),
         ("Space", "pause or resume updates"),
@@ -210,7 +210,7 @@ fn keys() -> Markup {
         bar_pages().map(|(page, key)| (key.to_string(), page.name.to_lowercase())).unzip();
     html! {
         dialog #keys {
-            h2 { "Keys" }
+            h2 { "Keyboard shortcuts" }
             dl {
                 dt { kbd { "g then " (keys.join(", ")) } } dd { (names.join(", ")) }
                 @for (key, does) in KEYS { dt { kbd { (key) } } dd { (does) } }
@@ -227,7 +227,7 @@ pub fn failure(failure: &Failure) -> Markup {
             h1 { (failure.code) }
             p { (failure.message) }
             @if let Some(hint) = &failure.hint { p.muted { (hint) } }
-            p { a href="/" { "To the overview" } }
+            p { a href="/" { "Back to the overview" } }
         }
     }
 }

@@ -45,7 +45,7 @@ fn render(mesh: &Mesh, query: &Query) -> Markup {
     let then = moment.map(|moment| mesh.at(moment));
     let shown = then.as_ref().unwrap_or(mesh);
     if mesh.servers.is_empty() && shown.servers.is_empty() {
-        return html! { p.empty { "There is no server yet. Add one: " code { "postroad health server add NAME --address HOST:PORT" } } };
+        return html! { p.empty { "No servers yet. Add one: " code { "postroad health server add NAME --address HOST:PORT" } } };
     }
     let matrix = Matrix::new(shown);
     html! {
@@ -70,12 +70,12 @@ fn slider(mesh: &Mesh, then: Option<&Mesh>) -> Markup {
     html! {
         section.time.of-servers aria-label="Time travel" {
             form action="/health" {
-                @if let Some(moment) = before { a rel="prev" href=(to(moment.at)) title="Previous moment" data-key="[" { "◂" } } @else { span.muted { "◂" } }
+                @if let Some(moment) = before { a rel="prev" href=(to(moment.at)) title="Previous change" data-key="[" { "◂" } } @else { span.muted { "◂" } }
                 div.track {
                     (past::draw(mesh, at))
                     input type="range" name="at" min=(first.at.0) max=(mesh.now.0) step="1000" value=(at.unwrap_or(mesh.now).0) aria-label="Time" data-time="now";
                 }
-                @if let Some(moment) = after { a rel="next" href=(to(moment.at)) title="Next moment" data-key="]" { "▸" } } @else { span.muted { "▸" } }
+                @if let Some(moment) = after { a rel="next" href=(to(moment.at)) title="Next change" data-key="]" { "▸" } } @else { span.muted { "▸" } }
                 output {
                     @match at {
                         Some(at) => { (time_of_day(at)) span.muted { " " (format::relative_time(at, mesh.now)) } },
@@ -98,10 +98,10 @@ fn figures(matrix: &Matrix<'_>) -> Markup {
     html! {
         dl.figures.small {
             div { dt { "servers" } dd { (matrix.rows.len()) } }
-            div { dt { "get no new connections" } dd.(class(hidden, "bad")) { (format::nonzero(hidden as u64)) } }
+            div { dt { "receiving no new connections" } dd.(class(hidden, "bad")) { (format::nonzero(hidden as u64)) } }
             div { dt { "marked: others are preferred" } dd.(class(marked, "warn")) { (format::nonzero(marked as u64)) } }
             div { dt { "probers" } dd { (matrix.columns.len()) } }
-            div { dt { "probers that are ignored" } dd.(class(doubted, "warn")) { (format::nonzero(doubted as u64)) } }
+            div { dt { "ignored probers" } dd.(class(doubted, "warn")) { (format::nonzero(doubted as u64)) } }
         }
     }
 }
@@ -111,7 +111,7 @@ fn picture(matrix: &Matrix<'_>, is_past: bool) -> Markup {
         section {
             h2 { "Reachability" small { "a row for each server, a column for each prober" } }
             @if matrix.columns.is_empty() {
-                p.empty { "Only the leader knows the result of each prober, and it did not answer." }
+                p.empty { "Results per prober are unavailable, because the leader did not respond." }
             } @else {
                 @let strips = matrix::strips(matrix);
                 div.picture {
@@ -133,9 +133,9 @@ fn healthy(matrix: &Matrix<'_>, strips: &[(&Row<'_>, Markup)]) -> Markup {
     let zones: Vec<&str> = matrix.zones.iter().map(|zone| zone.name.unwrap_or("no zone")).collect();
     let healthy = matrix.rows.iter().filter(|row| !row.needs_attention()).count();
     html! {
-        h3 { (healthy) " servers that need no attention" small { "each with its probers in " (zones.join(", ")) } }
+        h3 { (healthy) " healthy servers" small { "each with its probers in " (zones.join(", ")) } }
         div.strips { @for (row, strip) in strips { span title=(row.describe()) { span { (row.server.name) } (strip) } } }
-        @if strips.len() < healthy { p.note { (healthy - strips.len()) " more are not in the picture." } }
+        @if strips.len() < healthy { p.note { (healthy - strips.len()) " more are not shown." } }
     }
 }
 
@@ -144,10 +144,10 @@ fn wrong(matrix: &Matrix<'_>, now: WallTime) -> Markup {
     let rows: Vec<&Row<'_>> = matrix.rows.iter().filter(|row| row.needs_attention()).collect();
     html! {
         section.alerts {
-            h2 { "What is wrong" small { (rows.len()) " of " (matrix.rows.len()) " servers" } }
-            @if rows.is_empty() { p.empty { "Every server is reached." } }
+            h2 { "Problems" small { (rows.len()) " of " (matrix.rows.len()) " servers" } }
+            @if rows.is_empty() { p.empty { "All servers are reachable." } }
             @else { ol { @for row in rows.iter().take(DESCRIBED_MAX) { (server(row, now)) } } }
-            @if rows.len() > DESCRIBED_MAX { p.note { (rows.len() - DESCRIBED_MAX) " more; the JSON of this page has all." } }
+            @if rows.len() > DESCRIBED_MAX { p.note { (rows.len() - DESCRIBED_MAX) " more; see this page's JSON for the rest." } }
         }
     }
 }
@@ -165,13 +165,13 @@ fn server(row: &Row<'_>, now: WallTime) -> Markup {
                 @for route in &server.routes { span.tag { "route " (route) } }
             }
             @if let Some(cause) = row.cause() { p { (cause) } }
-            @if server.no_data { p { "No data: its node does not answer. The host is powered off or cut off from the network." } }
+            @if server.no_data { p { "No data: its node is unreachable. The host is powered off or cut off from the network." } }
             @if let Some((figures, badge)) = server.host.as_ref().map(describe_host) {
                 p.muted { (figures) @if let Some(badge) = badge { span.tag { (badge) } } }
             }
             @if let Some(clears) = &server.clears { p.next { (clears) } }
             @if let Some(evidence) = server.evidence.as_ref().filter(|_| server.failures_now().is_some()) {
-                details.muted data-keep=(server.name) { summary { "The vote at its last change" } (evidence) }
+                details.muted data-keep=(server.name) { summary { "Votes at the last state change" } (evidence) }
             }
         }
     }
@@ -183,7 +183,7 @@ fn checkers(servers: &[ServerHealth]) -> Markup {
     let (marked, others): (Vec<&ServerHealth>, Vec<&ServerHealth>) = with_node.partition(|server| server.checker);
     html! {
         section id="checkers" {
-            h2 { "Checkers" small { "a server that no checker reaches counts as blocked" } }
+            h2 { "Checkers" small { "a server that no checker can reach is considered blocked" } }
             @if marked.is_empty() { p.muted { "No server is a checker." } }
             @for server in &marked {
                 p {
@@ -253,7 +253,7 @@ mod tests {
             "10 of 10 independent probers do not reach it",
             "4 of 4 independent probers in one zone do not reach it",
             "powered off or cut off from the network",
-            " probers fails now (fra-4): connect: no answer within 5000 ms",
+            " probers currently fails (fra-4): connect: no answer within 5000 ms",
             "it ends once probers reach it 2 times in a row",
             "too few to judge do not reach it: fra-4",
             "id=\"prober-nyc-3\"",
@@ -297,15 +297,15 @@ mod tests {
     #[test]
     fn pages_of_any_size_are_made() {
         let one = shown("one", &mesh(&["a-1 o"]), "");
-        assert!(one.contains("Every server is reached"), "{one}");
+        assert!(one.contains("All servers are reachable"), "{one}");
         for (name, servers, zones) in [("five", 5, 1), ("thirty", 30, 3), ("large", 200, 4)] {
             let text = shown(name, &faulty(servers, zones), "");
             assert!(text.contains("class=\"matrix"), "{text}");
         }
         let none = Mesh { servers: Vec::new(), past: Vec::new(), ..mesh(&["a-1 o"]) };
-        assert!(shown("none", &none, "").contains("There is no server yet"));
+        assert!(shown("none", &none, "").contains("No servers yet"));
         let unknown = &mut mesh(&["a-1 x", "a-2 o"]);
         unknown.servers.iter_mut().for_each(|server| server.probers.clear());
-        assert!(shown("unjudged", unknown, "").contains("it did not answer"));
+        assert!(shown("unjudged", unknown, "").contains("the leader did not respond"));
     }
 }

@@ -11,11 +11,12 @@ pub(super) fn pane(workload: &str, serving: &[&str], query: &Query) -> Markup {
     html! {
         div.log data-own={ (address) " " (serving.join(" ")) } data-logs=(address) {
             p.tools {
-                input type="search" aria-label="Find in the log" placeholder="Find; Enter goes to the one before";
+                input type="search" aria-label="Search logs" placeholder="Search logs";
                 span.muted role="status" {}
             }
             pre tabindex="0" aria-label="Log" {
-                "Only an operator reads logs. Open the console with postroad console --web, or run: postroad workload logs "
+                "Only operators can read logs. Open the console with postroad console --web, or run: postroad \
+                 workload logs "
                 (workload) " --follow"
             }
         }

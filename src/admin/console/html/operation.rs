@@ -32,10 +32,10 @@ pub(in crate::console) fn render(form: &Form, nodes: &[String], query: &Query) -
                 @for input in &form.description.inputs { (field(input, &values_of(form, input, query), nodes)) }
             }
             @if !operation.loss.is_empty() { p.warning { (operation.loss) } }
-            p.same { span.muted { "The same in a terminal" } code { (command.unwrap_or_default()) } }
+            p.same { span.muted { "Equivalent command" } code { (command.unwrap_or_default()) } }
             div.rights hidden {
-                p { "This browser may only read. Open the address that " code { "postroad console --web" } " prints, or run the command above." }
-                label { "Or enter a token with the role operate " input type="password" autocomplete="off"; }
+                p { "This session is read-only. Open the address that " code { "postroad console --web" } " prints, or run the command above." }
+                label { "Or enter a token with the operate role " input type="password" autocomplete="off"; }
             }
             pre.output hidden tabindex="0" aria-label="Output" {}
             div.question hidden role="alert" {
@@ -43,7 +43,7 @@ pub(in crate::console) fn render(form: &Form, nodes: &[String], query: &Query) -
                 label { "Type " b {} " to continue " input type="text" autocomplete="off" autocapitalize="off" spellcheck="false"; }
                 p.buttons {
                     button.danger type="button" value="confirm" { "Continue" }
-                    button type="button" value="decline" { "Do not" }
+                    button type="button" value="decline" { "Cancel" }
                 }
             }
             p.outcome role="status" {}
@@ -55,7 +55,7 @@ pub(in crate::console) fn render(form: &Form, nodes: &[String], query: &Query) -
                 button.main.danger[!operation.loss.is_empty()] name="step" value="run" { (operation.verb) }
                 button type="button" value="close" { "Close" }
             }
-            noscript { p.warning { "This form needs JavaScript. Without it, run the command above." } }
+            noscript { p.warning { "This form requires JavaScript. Without it, run the command above." } }
         }
     }
 }

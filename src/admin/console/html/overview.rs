@@ -119,9 +119,10 @@ fn render(overview: &Overview, query: &Query) -> Markup {
 
 /// How many more nodes of a role may fail, if that is known.
 fn tolerated_losses(role: &str, count: Option<u64>) -> Markup {
+    let note = if count == Some(0) { " spare: no redundancy left" } else { " spare" };
     let count = count.map_or_else(|| "–".to_owned(), format::count);
     html! {
-        div { dt { (role) } dd { (count) small { " may fail" } } }
+        div { dt { (role) } dd { (count) small { (note) } } }
     }
 }
 
@@ -137,7 +138,7 @@ fn stats(overview: &Overview, alerts: usize) -> Markup {
             div { dt { "connections" } dd { (format::count(flows)) } }
             @if overview.health.servers > 0 {
                 @let reached = overview.health.servers - overview.health.hidden.min(overview.health.servers);
-                div { dt { a href="/health" { "servers reached" } } dd.(if overview.health.hidden > 0 { "bad" } else { "" }) { (reached) small { " of " (overview.health.servers) } } }
+                div { dt { a href="/health" { "servers reachable" } } dd.(if overview.health.hidden > 0 { "bad" } else { "" }) { (reached) small { " of " (overview.health.servers) } } }
             }
             div { dt { "alerts" } dd.(if alerts == 0 { "" } else { severity_style(overview.severity).class() }) {
                 (alerts)
@@ -198,7 +199,8 @@ mod tests {
     #[test]
     fn a_figure_says_how_many_nodes_may_fail() {
         let figure = tolerated_losses("relays", Some(1)).into_string();
-        assert_eq!(figure, "<div><dt>relays</dt><dd>1<small> may fail</small></dd></div>");
+        assert_eq!(figure, "<div><dt>relays</dt><dd>1<small> spare</small></dd></div>");
+        assert!(tolerated_losses("relays", Some(0)).into_string().contains("no redundancy left"));
     }
 
     #[test]

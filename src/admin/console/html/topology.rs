@@ -28,7 +28,7 @@ fn render(topology: &Topology, query: &Query) -> Markup {
             div.scroll.picture { (topology::draw(topology)) }
             p.legend {
                 span { span.key.up {} "session" } span { span.key.down {} "session down" }
-                span { span.key.thread {} "circuit, as wide as its flows" }
+                span { span.key.thread {} "circuit (width shows the number of flows)" }
                 span { span.dot.good {} "ready" } span { span.dot.warn {} "draining" } span { span.dot.bad {} "unreachable" }
                 span { span.dot.silent {} "node unreachable" }
             }

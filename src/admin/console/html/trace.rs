@@ -33,15 +33,16 @@ fn render(page: &Trace, query: &Query) -> Markup {
         }
         @if page.steps.is_empty() {
             p.empty {
-                "No node has a message of this trace. An actor's journal keeps only its last messages, and each of them "
+                "No messages found for this trace. An actor's journal only keeps its most recent messages, each of \
+                 which "
                 "links to its trace."
             }
         } @else {
             section {
                 div.scroll.picture { (timeline::draw(page)) }
                 p.legend {
-                    span { span.key.wait {} "waits in a mailbox" } span { span.key.turn {} "is handled" }
-                    span { span.key.leads {} "causes" } span { span.key.gap {} "nothing happens" }
+                    span { span.key.wait {} "waiting in a mailbox" } span { span.key.turn {} "being handled" }
+                    span { span.key.leads {} "causes" } span { span.key.gap {} "idle" }
                     @if !page.silent.is_empty() { span { span.key.unheard {} "unreachable node" } }
                 }
             }

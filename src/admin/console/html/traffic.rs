@@ -107,7 +107,7 @@ fn head(title: &str, excerpt: &Excerpt, placeholder: &str, add: Option<Markup>, 
                     (carried(query, &["q", "state", "from"]))
                     input type="search" name="q" value=(query.get("q")) placeholder=(placeholder) aria-label="Filter" autocomplete="off";
                     select name="state" aria-label="State" {
-                        option value="" { "every state" }
+                        option value="" { "all states" }
                         @for state in Condition::ALL.map(Condition::as_str) {
                             option value=(state) selected[state == query.get("state")] { (state) }
                         }

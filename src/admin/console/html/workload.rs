@@ -70,7 +70,7 @@ fn adoptable() -> Markup {
         section #adoptable {
             h2 { "Running on the hosts" small { "containers and Compose projects that could be adopted" } }
             div data-own="adoptable" data-fragment="/adoptable" {
-                p.muted { "Only an operator sees them. Open the console with " code { "postroad console --web" } "." }
+                p.muted { "Only operators can see these. Open the console with " code { "postroad console --web" } "." }
             }
             p { (button("Adopt by name", &catalog::ADOPT, "")) }
         }

@@ -112,7 +112,7 @@ pub(crate) fn operation_at(path: &str) -> Option<&'static Operation> {
 pub(crate) const START: Operation = Operation::new("workload/start", "Start", "workload start", Subject::Workload);
 
 pub(crate) const STOP: Operation = Operation {
-    loss: "Its addresses answer no more until you start it again. Its data stays.",
+    loss: "Its addresses stop responding until you start it again. Its data is kept.",
     ..Operation::new("workload/stop", "Stop", "workload stop", Subject::Workload)
 };
 
@@ -125,7 +125,7 @@ pub(crate) const RETRY: Operation = Operation::new("workload/retry", "Retry", "w
 
 pub(crate) const ROLL_BACK: Operation = Operation {
     fields: &["revision"],
-    loss: "The present revision is replaced. Its data, and any migration that it has run, stay as they are.",
+    loss: "The current revision is replaced. Its data and any migrations that it ran are not rolled back.",
     preview: Some(Preview { label: "List the revisions", command: "workload history", flags: &[], fields: &[] }),
     ..Operation::new("workload/rollback", "Roll back", "workload rollback", Subject::Workload)
 };
@@ -140,14 +140,14 @@ pub(crate) const MOVE: Operation = Operation {
     fields: &["to"],
     needs: &["to"],
     nodes: NodeChoice::IdleCandidates,
-    loss: "In strict mode, the workload is down between its stop on one node and its start on the other.",
+    loss: "In strict mode, the workload is down from when it stops on one node until it starts on the other.",
     ..Operation::new("workload/move", "Move", "workload move", Subject::Workload)
 };
 
 pub(crate) const CANCEL_MOVE: Operation = Operation {
     flags: &["--cancel"],
-    verb: "Give it up",
-    ..Operation::new("workload/cancel-move", "Give up the move of", "workload move", Subject::Workload)
+    verb: "Abort",
+    ..Operation::new("workload/cancel-move", "Cancel the move of", "workload move", Subject::Workload)
 };
 
 pub(crate) const PROMOTE: Operation = Operation {
@@ -159,20 +159,20 @@ pub(crate) const PROMOTE: Operation = Operation {
 pub(crate) const RESTORE: Operation = Operation {
     fields: &["at"],
     needs: &["at"],
-    preview: Some(Preview { label: "List the moments", command: "workload restore", flags: &[], fields: &[] }),
+    preview: Some(Preview { label: "List the restore points", command: "workload restore", flags: &[], fields: &[] }),
     ..Operation::new("workload/restore", "Restore", "workload restore", Subject::Workload)
 };
 
 pub(crate) const UNDO_RESTORE: Operation = Operation {
     flags: &["--undo"],
-    verb: "Undo it",
+    verb: "Undo",
     ..Operation::new("workload/undo-restore", "Undo the restore of", "workload restore", Subject::Workload)
 };
 
 pub(crate) const CANCEL_RESTORE: Operation = Operation {
     flags: &["--cancel"],
-    verb: "Give it up",
-    ..Operation::new("workload/cancel-restore", "Give up the restore of", "workload restore", Subject::Workload)
+    verb: "Abort",
+    ..Operation::new("workload/cancel-restore", "Cancel the restore of", "workload restore", Subject::Workload)
 };
 
 pub(crate) const DISCARD_DATA: Operation = Operation {
@@ -184,7 +184,7 @@ pub(crate) const DISCARD_DATA: Operation = Operation {
 
 pub(crate) const RELEASE_COPIES: Operation = Operation {
     flags: &["--release"],
-    verb: "Delete them",
+    verb: "Delete",
     ..Operation::new("workload/release", "Delete the held copies of", "workload data", Subject::Workload)
 };
 
@@ -206,8 +206,8 @@ pub(crate) const AVAILABILITY: Operation = Operation {
     fields: AVAILABILITY_FIELDS,
     helps: &[(
         "on",
-        "The nodes that may run the workload, the preferred one first. With none ticked, any may. If the workload has \
-         data, a second node is its standby",
+        "The nodes that may run the workload, in order of preference. If none is selected, any node may run it. If \
+         the workload has data, a second node is its standby",
     )],
     nodes: NodeChoice::TakingWorkloads,
     verb: "Save",
@@ -227,8 +227,8 @@ pub(crate) const ADOPT: Operation = Operation {
     fields: ADOPT_FIELDS,
     helps: &[(
         "url",
-        "An address such as https://shop.example.org on every ingress node; put spaces between several. One that ends \
-         in #service=NAME or #port=PORT leads to that service or port",
+        "An address to serve on every ingress node, such as https://shop.example.org. Separate multiple addresses \
+         with spaces. Append #service=NAME or #port=PORT to route to that service or port",
     )],
     verb: "Adopt",
     preview: Some(Preview { label: "Check", command: "workload check", flags: &[], fields: ADOPT_FIELDS }),
@@ -240,9 +240,9 @@ pub(crate) const DISABLE: Operation = Operation {
     needs: &["on"],
     nodes: NodeChoice::CandidatesAndOriginal,
     verb: "Disable",
-    loss: "It no longer outlives its node. On the node of an adopted original, that is given back, and the workload is \
-           removed.",
-    ..Operation::new("workload/disable", "Disable the failover of", "workload disable", Subject::Workload)
+    loss: "The workload will no longer survive the loss of its node. If it was adopted on that node, the original is \
+           given back and the workload is removed.",
+    ..Operation::new("workload/disable", "Disable failover for", "workload disable", Subject::Workload)
 };
 
 pub(crate) const DRAIN_NODE: Operation = Operation {
@@ -275,8 +275,8 @@ pub(crate) const REMOVE_RELAY: Operation =
 
 pub(crate) const RE_ENROL_RELAY: Operation = Operation {
     fields: &["from", "force"],
-    loss: "The relay's present key is no longer valid once the printed command has run on its host.",
-    ..Operation::new("relay/re-enroll", "Re-enrol", "relay re-enroll", Subject::Node)
+    loss: "The relay's current key becomes invalid once you run the printed command on its host.",
+    ..Operation::new("relay/re-enroll", "Re-enroll", "relay re-enroll", Subject::Node)
 };
 
 pub(crate) const RENEW_RELAY: Operation = Operation {
@@ -300,7 +300,7 @@ pub(crate) const PAUSE_UPDATE: Operation =
 
 pub(crate) const RETRY_UPDATE: Operation = Operation {
     fields: &["skip", "force"],
-    helps: &[("skip", "Leave the ticked nodes out")],
+    helps: &[("skip", "Skip the selected nodes")],
     verb: "Retry",
     ..Operation::new("update/retry", "Retry the update", "update retry", Subject::Update)
 };
@@ -312,14 +312,14 @@ pub(crate) const ABANDON_UPDATE: Operation = Operation {
 
 pub(crate) const MARK_CHECKER: Operation = Operation {
     flags: &["--checker"],
-    verb: "Mark it",
-    loss: "A server that no checker reaches counts as blocked, and is taken out of its routes.",
+    verb: "Mark",
+    loss: "A server that no checker can reach is considered blocked and is removed from its routes.",
     ..Operation::new("server/checker", "Mark as a checker:", "health server set", Subject::Server)
 };
 
 pub(crate) const UNMARK_CHECKER: Operation = Operation {
     flags: &["--no-checker"],
-    verb: "Unmark it",
+    verb: "Unmark",
     ..Operation::new("server/no-checker", "Unmark the checker", "health server set", Subject::Server)
 };
 
@@ -327,8 +327,8 @@ pub(crate) const ADD_LINK: Operation = Operation {
     fields: &["name", "from", "to", "spread"],
     helps: &[(
         "from",
-        "A node that accepts connections, and the address that it listens on; put spaces between several. With a URL \
-         such as https://example.org, the node is an HTTP ingress",
+        "A node that accepts connections, and the address that it listens on. Separate multiple entries with spaces. \
+         With a URL such as https://example.org, the node is an HTTP ingress",
     )],
     verb: "Add",
     ..Operation::new("link/add", "Add a link", "link add", Subject::Nothing)

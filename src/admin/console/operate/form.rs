@@ -157,9 +157,9 @@ impl Form {
         if values.get("stamp") == self.stamp {
             return Ok(());
         }
-        let subject = if self.of.is_empty() { "what it acts on" } else { &self.of };
+        let subject = if self.of.is_empty() { "the target" } else { &self.of };
         Err(Failure::refused("PLAN_STALE", format!("{subject} has changed since this form was opened"))
-            .hint("Nothing was done. Open the form again, to see the present state"))
+            .hint("Nothing was changed. Reopen the form to see the current state"))
     }
 }
 

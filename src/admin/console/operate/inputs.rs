@@ -56,7 +56,7 @@ pub fn describe_commands_by(command_line: fn() -> Command) {
 
 pub(super) fn check_program() -> Result<fn() -> Command, Failure> {
     COMMAND_LINE.get().copied().ok_or_else(|| {
-        Failure::refused("CONSOLE_READ_ONLY", "the program that serves this console has no commands")
+        Failure::refused("CONSOLE_READ_ONLY", "the program that serves this console cannot run commands")
             .hint("Use the console of a node that postroad runs")
     })
 }
@@ -84,7 +84,7 @@ fn describe_all(command_line: fn() -> Command) -> Result<BTreeMap<&'static str, 
     };
     let spawned = thread::Builder::new().stack_size(STACK_BYTES).spawn(work);
     let described = spawned.ok().and_then(|thread| thread.join().ok());
-    described.ok_or_else(|| Failure::failed("NO_RUNTIME", "could not read the definitions of the commands"))
+    described.ok_or_else(|| Failure::failed("NO_RUNTIME", "could not read the command definitions"))
 }
 
 fn find_command<'a>(root: &'a Command, words: &str) -> Option<&'a Command> {

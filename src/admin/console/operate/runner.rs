@@ -108,8 +108,11 @@ impl Runner {
     pub(crate) async fn start(&self, words: &Words) -> Result<Process, Failure> {
         check_program()?;
         let place = Arc::clone(&self.places).try_acquire_owned().map_err(|_| {
-            Failure::refused("CONSOLE_FULL", format!("the console runs {PROCESSES_MAX} commands and logs already"))
-                .hint("Close some of its pages")
+            Failure::refused(
+                "CONSOLE_FULL",
+                format!("the console is already running {PROCESSES_MAX} commands and log streams"),
+            )
+            .hint("Close some console pages")
         })?;
         let (child, stream) = self.spawn(words).await.map_err(|error| not_started(&error))?;
         Ok(Process { child, stream: BufReader::new(stream), line: Vec::new(), _place: place })
@@ -143,7 +146,7 @@ impl Runner {
             }
             last
         };
-        let late = |_| Failure::timed_out(format!("{} has not answered in time", words.line()));
+        let late = |_| Failure::timed_out(format!("{} timed out", words.line()));
         envelope::parse(200, timeout(RESULT_TIMEOUT, read).await.map_err(late)?.as_bytes())
     }
 
@@ -193,7 +196,7 @@ impl Runner {
         {
             return Ok(());
         }
-        Err(Failure::refused("PLAN_STALE", "this question is no longer open").hint("Open the form again"))
+        Err(Failure::refused("PLAN_STALE", "this prompt is no longer open").hint("Open the form again"))
     }
 }
 

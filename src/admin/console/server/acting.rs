@@ -53,9 +53,9 @@ impl NodeSide {
         }
         if !ours {
             let message = "the form was not sent by a page of this console";
-            return Err(Failure::refused("CROSS_SITE", message).hint("Act from its page /act"));
+            return Err(Failure::refused("CROSS_SITE", message).hint("Use the console's /act page"));
         }
-        let too_long = |_| Failure::usage(format!("a form has at most {FORM_BYTES_MAX} bytes"));
+        let too_long = |_| Failure::usage(format!("the form is larger than {FORM_BYTES_MAX} bytes"));
         let body = to_bytes(body, FORM_BYTES_MAX).await.map_err(too_long)?;
         let wanted = self.actions.wanted(&Query::parse(&String::from_utf8_lossy(&body)))?;
         let ActionRequest { action: requested, by, reason } = wanted;

@@ -36,7 +36,7 @@ impl Console {
     /// Streams a page's content whenever it changes, until the browser disconnects.
     pub(super) fn follow(self, path: String, query: Query) -> Response {
         let Ok(permit) = Arc::clone(&self.followed).try_acquire_owned() else {
-            let failure = Failure::refused("CONSOLE_FULL", format!("{FOLLOWED_MAX} pages are open already"));
+            let failure = Failure::refused("CONSOLE_FULL", format!("{FOLLOWED_MAX} pages are already open"));
             return plain(StatusCode::SERVICE_UNAVAILABLE, "text/plain", failure.to_string());
         };
         let rest = Duration::ZERO;

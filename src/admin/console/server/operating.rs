@@ -124,7 +124,7 @@ impl Console {
     }
 
     async fn operated(self, authorization: &str, path: &str, query: &Query, body: Body) -> Result<Response, Failure> {
-        let too_long = |_| Failure::usage(format!("a form has at most {FORM_BYTES_MAX} bytes"));
+        let too_long = |_| Failure::usage(format!("the form is larger than {FORM_BYTES_MAX} bytes"));
         let body = to_bytes(body, FORM_BYTES_MAX).await.map_err(too_long)?;
         let values = Values::parse(&String::from_utf8_lossy(&body));
         let operation = operation_at(path);
@@ -149,14 +149,14 @@ impl Console {
             return self.logs(workload, query).await;
         }
         if path == "/answer" {
-            let id = values.get("id").parse().map_err(|_| Failure::usage("the answer names no question"))?;
+            let id = values.get("id").parse().map_err(|_| Failure::usage("the reply does not identify a prompt"))?;
             self.runner.answer(id, &operator, values.get("answer"))?;
             return Ok(data(&Value::Null));
         }
         let table = match self.runner.result(Words::of_command("workload list --adoptable")).await {
             Ok(found) => html::adoptable::render(&read(&found)?, &found.warnings),
             // A cluster without containers is not an error.
-            Err(failure) => maud::html! { p.empty { "None is known: " (failure.message) } },
+            Err(failure) => maud::html! { p.empty { "Could not list them: " (failure.message) } },
         };
         Ok(plain(StatusCode::OK, "text/html; charset=utf-8", table.into_string()))
     }
@@ -203,7 +203,8 @@ impl Console {
                     let _ = events.send(ended).await;
                 }))
             }
-            _ => Err(Failure::usage("the form names no step that this operation has").hint("Use one of its buttons")),
+            _ => Err(Failure::usage("the form does not specify a valid step for this operation")
+                .hint("Use one of its buttons")),
         }
     }
 
@@ -264,9 +265,9 @@ impl Console {
             Err(failure) => return Some(format!("The state of {name} is unknown: {}", failure.message)),
         };
         match overview.relays.list.iter().find(|relay| relay.name == name) {
-            None => Some(format!("Waiting until the command has run on the host of {name}.")),
+            None => Some(format!("Waiting for you to run the command on the host of {name}.")),
             Some(relay) if relay.state == RelayState::Ready => None,
-            Some(relay) => Some(format!("{name} has joined. Waiting until other nodes reach {}.", relay.address)),
+            Some(relay) => Some(format!("{name} has joined. Waiting for other nodes to reach {}.", relay.address)),
         }
     }
 }
@@ -274,8 +275,8 @@ impl Console {
 fn ending(status: Option<i32>) -> Event {
     let text = match status {
         Some(0) => "Done.",
-        Some(_) => "It was not done. The lines above say why.",
-        None => "The command was interrupted. What the cluster has accepted goes on.",
+        Some(_) => "The command failed. See the output above.",
+        None => "The command was interrupted. Changes that the cluster already accepted will continue.",
     };
     Event::Ended { is_done: status == Some(0), text: text.to_owned() }
 }

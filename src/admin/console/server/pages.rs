@@ -103,7 +103,7 @@ impl Console {
     /// Fetches one of a page's models. It has a short timeout, so that the rest of the page is still shown.
     pub(super) async fn part<T: DeserializeOwned>(&self, address: &str) -> Result<T, Failure> {
         let answer = timeout(PART_TIMEOUT, self.source.model(address)).await;
-        answer.map_err(|_| Failure::unreachable("no control node has answered in time"))?
+        answer.map_err(|_| Failure::unreachable("no control node responded in time"))?
     }
 
     /// Renders the Act page: the audit log, and the actions that require a token.

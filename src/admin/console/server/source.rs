@@ -114,12 +114,12 @@ impl Source {
         };
         match self {
             Self::Afar(afar) if hash(&secret) == afar.key_hash => Ok(afar.user.clone()),
-            Self::Afar(_) => Err(Failure::refused("TOKEN_WRONG", "this is not the key of this console").hint(hint)),
+            Self::Afar(_) => Err(Failure::refused("TOKEN_WRONG", "invalid key for this console").hint(hint)),
             Self::Node(node) => match node.actions.authenticate(&secret, Role::Operate) {
                 Err(failure) if failure.code == "TOKEN_WRONG" => {
                     node.authenticator.wait().await?;
                     let token = "postroad console --make-token NAME --role operate";
-                    Err(failure.hint(format!("{hint}, or make a token on this host: {token}")))
+                    Err(failure.hint(format!("{hint}, or create a token on this host: {token}")))
                 }
                 found => found,
             },

@@ -88,8 +88,8 @@ fn nodes_of_workload(choice: NodeChoice, status: &WorkloadStatus) -> Vec<String>
 fn check_name(name: &str) -> Result<&str, Failure> {
     match name.parse::<Name>() {
         Ok(_) => Ok(name),
-        Err(error) => Err(Failure::usage(format!("the address of this form names nothing to act on: {error}"))
-            .hint("Open the form by its button on the page")),
+        Err(error) => Err(Failure::usage(format!("the form's URL does not specify a valid target: {error}"))
+            .hint("Open the form with its button on the page")),
     }
 }
 

@@ -157,14 +157,14 @@ fn help(frame: &mut Frame<'_>) {
         ("→ ←, l h", "open, close a branch of the tree"),
         ("Esc", "previous page"),
         ("n p", "next node, previous node"),
-        ("/", "filter links or balancers; else search actors"),
+        ("/", "filter links or balancers, or search actors"),
         ("s", "sort actors by the next column"),
         ("[ ]", "previous or next: message, or page of a list"),
         ("t", "open the trace of the message"),
         ("Space", "pause or resume updates"),
         ("?", "this list"),
         ("q", "quit"),
-        ("", "any key closes this"),
+        ("", "press any key to close"),
     ];
     let pages = format!("{}, Tab", page_keys());
     let width = 64.min(frame.area().width);

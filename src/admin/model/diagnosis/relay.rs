@@ -133,12 +133,15 @@ impl<'a> RelayFacts<'a> {
     fn new_identity(&self) -> String {
         let name = &self.relay.name;
         if !self.has_leader {
-            return "Give the control nodes a leader first, and check again".to_owned();
+            return "Restore the control plane's quorum first so that it can elect a leader, then check again"
+                .to_owned();
         }
         if self.relay.local {
-            return format!("Enrol it again, which keeps its name and place: postroad node re-enroll {name}");
+            return format!(
+                "Re-enroll it, which keeps its name and its place in the cluster: postroad node re-enroll {name}"
+            );
         }
-        format!("Enrol it again, which keeps its name and place: postroad relay re-enroll {name}")
+        format!("Re-enroll it, which keeps its name and its place in the cluster: postroad relay re-enroll {name}")
     }
 }
 
@@ -152,7 +155,7 @@ fn process(facts: &RelayFacts<'_>) -> Finding {
         Some(_) => facts.problem("ACTOR_DOWN").unwrap_or(Finding::Ok),
         None if answers => Finding::Ok,
         None if facts.is_silent => failed(
-            "it answers no node, so its process or host is down or cut off",
+            "no node can reach it, so its process or host is down or disconnected",
             format!("On its host, run: postroad status. If its disk is lost: {}", facts.new_identity()),
         ),
         None => Finding::Unknown,
@@ -171,7 +174,7 @@ fn identity(facts: &RelayFacts<'_>) -> Finding {
     }
     match facts.all_fail_with(SessionFailure::is_of_identity) {
         Some(reason) if facts.distrust.is_none() => {
-            failed(format!("nodes refuse its identity: {reason}"), facts.new_identity())
+            failed(format!("nodes reject its identity: {reason}"), facts.new_identity())
         }
         _ => facts.problem("STORE_UNWRITABLE").unwrap_or_else(|| facts.passed()),
     }
@@ -179,12 +182,13 @@ fn identity(facts: &RelayFacts<'_>) -> Finding {
 
 fn authorization(facts: &RelayFacts<'_>) -> Finding {
     if let Some(problem) = facts.distrust {
-        return failed("it trusts no key that the cluster signs its policy with", &problem.hint);
+        return failed("it does not trust any of the cluster's policy signing keys", &problem.hint);
     }
     match facts.all_fail_with(SessionFailure::is_of_authorization) {
-        Some(reason) => {
-            failed(format!("it admits no node: {reason}"), "Check that it reaches a control node, to get its policy")
-        }
+        Some(reason) => failed(
+            format!("it rejects all nodes: {reason}"),
+            "Check that it can reach a control node to fetch its policy",
+        ),
         None => facts.problem("SNAPSHOT_REFUSED").unwrap_or_else(|| facts.passed()),
     }
 }
@@ -199,26 +203,29 @@ fn address(facts: &RelayFacts<'_>) -> Finding {
     }
     let reason = facts.missed_by.first().map(|(_, reason)| format!(": {reason}")).unwrap_or_default();
     failed(
-        format!("it runs, but nodes cannot reach {}{reason}", facts.relay.address),
+        format!("it is running, but nodes cannot reach {}{reason}", facts.relay.address),
         "Check relay.advertised and its DNS name, listen.relay, the port forward, and the firewall for UDP and TCP",
     )
 }
 
 fn listener(facts: &RelayFacts<'_>) -> Finding {
     match facts.own.map(|own| own.relay.as_ref().map(|service| service.tcp_failure.as_deref())) {
-        Some(None) => failed("its relay service does not run", "Check listen.relay on its host, and restart the node"),
-        Some(Some(Some(reason))) => {
-            failed(format!("it does not listen on TCP: {reason}"), "Free the TCP port; it is retried automatically")
+        Some(None) => {
+            failed("its relay service is not running", "Check listen.relay on its host, and restart the node")
         }
+        Some(Some(Some(reason))) => failed(
+            format!("it is not listening on TCP: {reason}"),
+            "Free the TCP port; the relay retries automatically",
+        ),
         _ => facts.passed(),
     }
 }
 
 fn policy(facts: &RelayFacts<'_>) -> Finding {
-    let advice = "Check that it reaches a control node, and that they have a leader: postroad control list";
+    let advice = "Check that it can reach a control node and that there is a leader: postroad control list";
     let Some(own) = facts.own else {
         let is_cut_off = facts.is_silent && facts.reached_by > 0;
-        let found = "it serves nodes by its last policy, but is cut off from the control nodes";
+        let found = "it cannot reach the control nodes, and is serving nodes with its last policy";
         return if is_cut_off { failed(found, advice) } else { Finding::Unknown };
     };
     let Some((issued, ends)) = own.watch.snapshot_issued.zip(own.watch.lease_ends) else {
@@ -227,9 +234,9 @@ fn policy(facts: &RelayFacts<'_>) -> Finding {
     let age = facts.now.since(issued);
     let left = ends.since(facts.now);
     if left.is_zero() {
-        failed("its policy has ended, so it admits no new connections", advice)
+        failed("it rejects new connections, because its policy has expired", advice)
     } else if age >= POLICY_STALE_AFTER {
-        failed(format!("its policy is {} old, and ends in {}", duration(age), duration(left)), advice)
+        failed(format!("its policy is {} old and expires in {}", duration(age), duration(left)), advice)
     } else {
         Finding::Ok
     }
@@ -241,7 +248,7 @@ fn reachability(facts: &RelayFacts<'_>) -> Finding {
     failed(
         format!("it is unreachable from {nodes}: {reason}"),
         format!(
-            "Mend the routing, DNS, firewall or NAT from there to {}, and leave identities alone",
+            "Fix the routing, DNS, firewall or NAT between those nodes and {}. Do not change any identities",
             facts.relay.address
         ),
     )

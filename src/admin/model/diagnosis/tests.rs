@@ -91,7 +91,7 @@ fn problem(code: &str, severity: Severity, message: &str) -> Problem {
 }
 
 fn distrust(overview: &mut Overview) {
-    let marked = problem("RELAY_DISTRUSTS_CLUSTER", Severity::Degraded, "it trusts no key");
+    let marked = problem("RELAY_DISTRUSTS_CLUSTER", Severity::Degraded, "it does not trust any");
     overview.problems.push(Problem { subject: "relay fra".to_owned(), ..marked });
     silence(overview);
     cut_all(overview, "n1 was revoked (CERTIFICATE_REVOKED)");
@@ -138,18 +138,18 @@ fn each_fault_of_a_relay_fails_its_own_check_first_and_gives_one_step_after_savi
         (|it| stats(it, "fra").watch.certificate_expires.0 = 1, "identity", "relay renew-certificate fra"),
         (|it| stats(it, "fra").watch.certificate_failure = Some("no".into()), "identity", "renew-certificate fra"),
         (lose_local_relay, "relay process", "postroad node re-enroll fra"),
-        (distrust, "authorization", "trusts no key that the cluster signs its policy with. Mend it"),
+        (distrust, "authorization", "does not trust any of the cluster's policy signing keys. Mend it"),
         (refuse_snapshots, "authorization", "it is too new. Mend it"),
         (|it| cut_all(it, "no answer"), "advertised address", "port forward"),
         (|it| it.relays.list[1].state = RelayState::Pending, "advertised address", "relay.advertised"),
         (|it| stats(it, "fra").relay.as_mut().unwrap().tcp_failure = Some("in use".into()), "listener", "TCP port"),
-        (silence, "policy freshness", "cut off from the control nodes"),
+        (silence, "policy freshness", "cannot reach the control nodes"),
         (
             |it| stats(it, "fra").watch.snapshot_issued = Some(it.now.before(Duration::from_mins(9))),
             "policy freshness",
             "9 min old",
         ),
-        (|it| cut(it, "web", "fra", "CERTIFICATE_EXPIRED"), "reachability", "leave identities alone"),
+        (|it| cut(it, "web", "fra", "CERTIFICATE_EXPIRED"), "reachability", "Do not change any identities"),
     ];
     for (fault, check, advice) in cases {
         let found = after(fault);

@@ -89,9 +89,9 @@ impl Cell<'_> {
                 None => format!("{prober} reaches {server}"),
             },
             CellKind::ReachedAgain => format!("{prober} reaches {server} again"),
-            CellKind::Unsure => format!("the last probe from {prober} to {server} has failed{error}"),
+            CellKind::Unsure => format!("the last probe from {prober} to {server} failed{error}"),
             CellKind::Lossy => format!("probes from {prober} to {server} often fail"),
-            CellKind::Missed => format!("{prober} does not reach {server}{error}"),
+            CellKind::Missed => format!("{prober} cannot reach {server}{error}"),
             CellKind::Stale => format!("the last probe from {prober} to {server} is too old to count"),
             CellKind::Own => format!("{prober} runs on {server}"),
         }
@@ -119,7 +119,8 @@ impl Row<'_> {
     pub fn cause(&self) -> Option<String> {
         let evidence = self.server.evidence.as_ref()?;
         let is_probed = self.server.probers.values().any(|sight| sight.opinion.is_some() && sight.took_ms.is_some());
-        let earlier = || if is_probed { format!("no probe fails now; earlier, {evidence}") } else { evidence.clone() };
+        let earlier =
+            || if is_probed { format!("no probe is failing now; earlier, {evidence}") } else { evidence.clone() };
         Some(self.server.failures_now().unwrap_or_else(earlier))
     }
 
@@ -158,7 +159,7 @@ impl Zone<'_> {
         if self.cut_off.is_empty() {
             return None;
         }
-        Some(format!("{name} does not reach {}, which others reach", some(&self.cut_off)))
+        Some(format!("{name} cannot reach {}, which other probers can reach", some(&self.cut_off)))
     }
 }
 

@@ -79,8 +79,8 @@ mod tests {
         assert_eq!(stretches.len(), 6, "calm, an outage, calm, a broken pair, calm, and now");
         assert!(stretches.windows(2).all(|pair| pair[0].to == pair[1].from), "{stretches:?}");
         assert_eq!(stretches.last().unwrap().to, NOW);
-        assert_eq!(stretches[1].describe(), "sgp-4 got no new connections");
-        assert_eq!(stretches[3].describe(), "one prober did not reach one server");
+        assert_eq!(stretches[1].describe(), "sgp-4 received no new connections");
+        assert_eq!(stretches[3].describe(), "one prober could not reach one server");
     }
 
     #[test]

@@ -52,14 +52,14 @@ fn a_link_has_the_state_that_its_ends_report() {
         ([consumer(), consumer(), target()], Condition::Ok, "2 other relays can take over"),
         ([consumer(), consumer(), fails(&[WEB, APP])], Condition::Failing, "db cannot reach the target: no·"),
         ([consumer(), fails(&[DB]), target()], Condition::Degraded, "app cannot listen on 127.0.0.1:2: no·"),
-        ([alone(), alone(), silent()], Condition::Failing, "db does not answer, and no relay carries a circuit to it"),
+        ([alone(), alone(), silent()], Condition::Failing, "db is unreachable, and no relay carries a circuit to it"),
         (
             [alone(), consumer(), given(1, &[APP], |_| ())],
             Condition::Degraded,
             "no relay carries a circuit between web and db",
         ),
-        ([consumer(), consumer(), silent()], Condition::Unknown, "db does not answer: timed out"),
-        ([silent(), silent(), silent()], Condition::Unknown, "db does not answer: timed out"),
+        ([consumer(), consumer(), silent()], Condition::Unknown, "db is unreachable: timed out"),
+        ([silent(), silent(), silent()], Condition::Unknown, "db is unreachable: timed out"),
         (
             [Answer::OlderRelease, consumer(), target()],
             Condition::Unknown,

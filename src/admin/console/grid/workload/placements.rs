@@ -22,7 +22,7 @@ pub(in crate::console) fn placements(status: &WorkloadStatus, now: WallTime) -> 
     });
     let mut columns = Grid::default()
         .class("traffic")
-        .empty("No replica runs.")
+        .empty("No replicas are running.")
         .lines(troubles(status, now))
         .of(rows)
         .column("node", |(node, _, replica)| state(replica).named(node))
@@ -108,7 +108,7 @@ pub(in crate::console) fn candidates(status: &WorkloadStatus) -> Grid {
     Grid::default()
         .of(&status.candidates)
         .column("node", |candidate| &candidate.node)
-        .column("state", |candidate| cell(candidate.obstacle.as_deref().unwrap_or("may run it")).layout(Layout::Wrap))
+        .column("state", |candidate| cell(candidate.obstacle.as_deref().unwrap_or("eligible")).layout(Layout::Wrap))
         .column(">epoch", |candidate| {
             let replica = status.replicas.iter().find(|replica| replica.node == candidate.node);
             replica.map(|replica| replica.epoch.to_string())

@@ -35,7 +35,7 @@ pub(super) fn draw(fleet: &Fleet<'_>) -> Markup {
             } }
             div.sites { @for site in &fleet.sites { (draw_site(site, has_sites)) } }
             @if !fleet.unplaced.is_empty() {
-                div.unplaced { span.muted { "On no host" } (draw_chips(&fleet.unplaced)) }
+                div.unplaced { span.muted { "Not placed" } (draw_chips(&fleet.unplaced)) }
             }
         }
     }

@@ -24,14 +24,14 @@ pub(super) fn offered(
     let is_busy = is_data_busy(status);
     if let Some(data) = &status.data {
         if let Some(change) = &data.change {
-            let label = if is_promotion(change.cause) { "Give up the promotion" } else { "Give up the move" };
+            let label = if is_promotion(change.cause) { "Cancel the promotion" } else { "Cancel the move" };
             offered.push((label, catalog::CANCEL_MOVE));
         } else if !is_busy && lacks_owner(data) {
             offered.push(("Promote", catalog::PROMOTE));
         }
     }
     if status.restore.is_some() {
-        offered.push(("Give up the restore", catalog::CANCEL_RESTORE));
+        offered.push(("Cancel the restore", catalog::CANCEL_RESTORE));
     }
     if status.is_wanted() {
         if has_failure(status) {

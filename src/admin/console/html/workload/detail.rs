@@ -46,7 +46,7 @@ pub(in crate::console) fn render(
     html! {
         (top(workload, leader, history.ok(), query))
         section #charts {
-            h2 { "The last hour" }
+            h2 { "Last hour" }
             (nodes)
             @match charts {
                 Ok(charts) => { (charts) }
@@ -102,7 +102,7 @@ pub(super) fn top(
             (addresses(status, query))
         }
         section #survival {
-            h2 { "What it survives" }
+            h2 { "Fault tolerance" }
             ul { @for line in survives(status) { li { (line) } } }
         }
         // Keep this section even when empty. Otherwise live updates would move the sections below, and reset the log's
@@ -180,7 +180,7 @@ fn survives(status: &WorkloadStatus) -> Vec<String> {
     }
     let why = match status.state {
         WorkloadState::Unknown => survival::UNKNOWN,
-        _ => "That is known once it runs.",
+        _ => "The forecast is available once the workload is running.",
     };
     vec![why.to_owned()]
 }
@@ -228,7 +228,7 @@ fn copies(status: &WorkloadStatus, leader: Option<&str>, now: WallTime, query: &
     if !status.has_data && status.backup.is_none() {
         return Markup::default();
     }
-    let columns = ["owner", "standby", "age of the copy", "size", "last pause", "sending"];
+    let columns = ["owner", "standby", "copy age", "size", "last pause", "sending"];
     let page = WorkloadPage { now, workloads: vec![status.clone()] };
     let standby = grid::data::data(&page).map(|grid| grid.select(&columns));
     html! {
@@ -236,7 +236,7 @@ fn copies(status: &WorkloadStatus, leader: Option<&str>, now: WallTime, query: &
             h2 { "Copies and backups" }
             @if let Some(standby) = &standby {
                 (body(standby, query))
-                h3 { "Moments to which its data can return" }
+                h3 { "Restore points" }
             }
             (body(&grid::backups::moments(status, now), query))
             p { (deletions(status, query)) }

@@ -65,11 +65,11 @@ fn rollout(spec: &WorkloadSpec, status: &WorkloadStatus, rollout: &RolloutStatus
 fn rollout_steps(spec: &WorkloadSpec, status: &WorkloadStatus, rollout: &RolloutStatus) -> Markup {
     let target = rollout.target();
     if rollout.state == RolloutState::RollingBack {
-        return steps(&[format!("Return every replica to revision {target}")], 0);
+        return steps(&[format!("Roll back all replicas to revision {target}")], 0);
     }
     let mut names = Vec::new();
     if !spec.before_rollout.is_empty() {
-        names.push("Run the command of --before-rollout".to_owned());
+        names.push("Run the --before-rollout command".to_owned());
     }
     let trial = names.len();
     names.push(format!("Prove revision {target} on one replica"));
@@ -89,14 +89,14 @@ fn replicas(status: &WorkloadStatus, target: u32) -> Markup {
     let mut nodes = Vec::new();
     for replica in &status.replicas {
         let (state, words) = match (replica.revision == Some(target), replica.obstacle.is_none()) {
-            (true, true) => (State::Good, "has it"),
-            (true, false) => (State::Busy, "starts it"),
-            (false, _) if replica.is_stopping() || replica.next_slot.is_some() => (State::Busy, "is changing"),
+            (true, true) => (State::Good, "updated"),
+            (true, false) => (State::Busy, "starting"),
+            (false, _) if replica.is_stopping() || replica.next_slot.is_some() => (State::Busy, "updating"),
             (false, _) => (State::Quiet, "waits"),
         };
         nodes.push((&replica.node, state, words));
     }
-    nodes.extend(status.starting.iter().map(|node| (node, State::Busy, "starts it")));
+    nodes.extend(status.starting.iter().map(|node| (node, State::Busy, "starting")));
     html! {
         p.legend {
             @for (node, state, words) in nodes { span { span class={ "dot " (state.class()) } {} (node) " " (words) } }
@@ -108,12 +108,12 @@ fn change_of_owner(change: &ChangeStatus, owner: &str, now: WallTime) -> Markup 
     let to = &change.to;
     let moving = [
         format!("Copy the data to {to} while it runs"),
-        format!("Stop it on {owner}, and send the rest"),
+        format!("Stop it on {owner}, and send the remaining changes"),
         format!("Start it on {to}"),
     ];
     let promoting = [
-        format!("Wait until the lease of {owner} has run out"),
-        format!("Have {to} refuse the former owner"),
+        format!("Wait until the lease of {owner} expires"),
+        format!("Fence off the former owner on {to}"),
         format!("Start it on {to}"),
     ];
     let (title, course) = match change.step {
@@ -128,9 +128,9 @@ fn change_of_owner(change: &ChangeStatus, owner: &str, now: WallTime) -> Markup 
 
 fn restore(restore: &RestoreStatus, now: WallTime) -> Markup {
     let names = [
-        format!("Prepare the moment on {}", restore.node),
+        format!("Prepare the restore point on {}", restore.node),
         "Stop it, and write the files".to_owned(),
-        "Let it run again".to_owned(),
+        "Start it again".to_owned(),
     ];
     let replaces_data = restore.directory.is_none() && !restore.has_only_images;
     html! {
@@ -142,7 +142,7 @@ fn restore(restore: &RestoreStatus, now: WallTime) -> Markup {
 
 fn adoption(original: &OriginalStatus) -> Option<Markup> {
     let OriginalStatus { name, node, .. } = original;
-    let adopting = [format!("Take over {name} on {node}"), "Let other nodes run it too".to_owned()];
+    let adopting = [format!("Adopt {name} on {node}"), "Allow other nodes to run it".to_owned()];
     let returning = [
         "Wait until no other node can run it".to_owned(),
         format!("Give {name} back on {node}"),

@@ -71,9 +71,9 @@ fn only_the_buttons_that_fit_are_offered() {
         ),
         (
             json!({ "data": { "owner": "a", "change": { "cause": "move" } }, "backup": {} }),
-            "Give up the move, Restart, Stop, Availability, Disable failover",
+            "Cancel the move, Restart, Stop, Availability, Disable failover",
         ),
-        (json!({ "restore": {}, "backup": {} }), "Give up the restore, Restart, Stop, Availability, Disable failover"),
+        (json!({ "restore": {}, "backup": {} }), "Cancel the restore, Restart, Stop, Availability, Disable failover"),
         (
             json!({ "kept_copies": [{ "kind": "before-restore" }] }),
             "Restart, Stop, Move, Restore, Undo the restore, Availability, Disable failover",
@@ -94,7 +94,7 @@ fn the_page_has_what_the_status_calls_for() {
         (json!({}), "href=\"/actor/node/planner?node=ams\""),
         (json!({}), "href=\"/actor/node/placements/shop?node=a\""),
         (json!({ "voters": [{ "relay": "r" }] }), "href=\"/actor/node/claimants/shop?node=a\""),
-        (json!({ "verdict": verdict }), "without a it moves to b after about 8 s"),
+        (json!({ "verdict": verdict }), "if a fails:                     it fails over to b after about 8 s"),
         (json!({ "addresses": [["https://shop.org", ["a"]]] }), "<a href=\"https://shop.org\""),
         (json!({ "rollout": rollout("proving") }), "aria-current=\"step\">Prove revision 3"),
         (json!({ "rollout": rollout("replacing"), "wanted": 2 }), "aria-current=\"step\">Replace the other"),
