@@ -142,14 +142,14 @@ impl Terms {
         let needed = self.interval * RENEWALS_MIN + CLOCK_READ_ERROR * 6;
         if silence < needed {
             return Err(format!(
-                "a holder would stop after {} ms without answers, less than {RENEWALS_MIN} renewals take ({} ms)",
+                "the lease holder would stop after {} ms without a response, but {RENEWALS_MIN} renewals take {} ms",
                 silence.as_millis(),
                 needed.as_millis()
             ));
         }
         if self.ending() < ENDING_MIN {
             return Err(format!(
-                "the replica would be stopped within {} ms; relays notice a paused host only after {} ms",
+                "the replica would be stopped within {} ms, but relays need {} ms to detect a paused host",
                 self.ending().as_millis(),
                 ENDING_MIN.as_millis()
             ));

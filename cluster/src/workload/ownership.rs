@@ -95,7 +95,7 @@ impl WorkloadSpec {
             Some(Anchor {
                 code: code::AVAILABILITY_HAS_MOUNTS,
                 reason: format!("keeps data in {directory} on its node"),
-                remedy: format!("say that it needs no data there, with --no-data-in {directory}"),
+                remedy: format!("declare that it needs no data there, with --no-data-in {directory}"),
             })
         })
     }

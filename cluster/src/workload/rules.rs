@@ -57,15 +57,15 @@ pub(super) fn add(
         }
         return Err(Refusal::new(
             code::NAME_TAKEN,
-            format!("there is a workload {name} already"),
+            format!("workload {name} already exists"),
             format!("Choose another name, or change the existing one: postroad workload set {name}"),
         ));
     }
     if records.workloads.len() >= WORKLOADS_MAX {
         return Err(Refusal::new(
             code::TOO_MANY,
-            format!("a cluster has at most {WORKLOADS_MAX} workloads"),
-            "Remove what is not needed: postroad workload list, postroad workload remove",
+            format!("the cluster has reached the limit of {WORKLOADS_MAX} workloads"),
+            "Remove unused workloads: postroad workload list, postroad workload remove",
         ));
     }
     spec::check_with_others(records, &name, &spec, cluster)?;
@@ -216,13 +216,13 @@ fn first_voters(cluster: &dyn ClusterInfo) -> Result<BTreeSet<VoterId>, Refusal>
         return Err(Refusal::new(
             code::AVAILABILITY_FEW_RELAYS,
             format!(
-                "a single replica in strict mode needs {VOTERS_MIN} relays to vote on its lease, and the cluster \
-                 has {}",
+                "a single replica in strict mode needs {VOTERS_MIN} relays to vote on its lease, but the cluster has \
+                 {}",
                 relays.len()
             ),
             if cluster.check_level(Level(3)).is_ok() {
-                "Add hosts: postroad node add TARGET; or invite a relay by hand: postroad token create --role relay; \
-                 or name only one node in --on, which needs no lease"
+                "Add hosts: postroad node add TARGET. You can also invite a relay manually (postroad token create \
+                 --role relay), or list only one node in --on, which needs no lease"
             } else {
                 "Add hosts: postroad node add root@HOST"
             },
@@ -274,8 +274,7 @@ pub(super) fn set(
         return Err(Refusal::new(
             code::WORKLOAD_CHANGED,
             format!(
-                "the workload {name} was changed meanwhile: its version is {}, and this command was meant for \
-                 {changed}",
+                "workload {name} was changed concurrently: it is at version {}, but this command expected {changed}",
                 known.changed
             ),
             format!("Check its current state, then run the command again: postroad workload show {name}"),
@@ -431,8 +430,8 @@ pub(super) fn remove(
             (format!("the workload {name} is not stopped"), format!("Stop it first: postroad workload stop {name}"))
         } else {
             (
-                format!("the workload {name} is being stopped, and a replica of it may still run"),
-                format!("See what it waits for: postroad workload show {name}"),
+                format!("workload {name} is still stopping, and a replica may still be running"),
+                format!("See what it is waiting for: postroad workload show {name}"),
             )
         };
         return Err(Refusal::new(code::AVAILABILITY_NOT_STOPPED, found, hint));
@@ -474,14 +473,14 @@ pub(super) fn check(records: &WorkloadRecords, cluster: &dyn ClusterInfo) -> Res
         holds(record.placements.is_empty() || voters == 0, || format!("{name} has replicas without a lease"))?;
         holds(lease.candidates.len() <= CANDIDATES_MAX, || format!("{name} has too many candidates"))?;
         let differ = lease.voters.symmetric_difference(&record.former_voters).count();
-        holds(differ <= 1, || format!("{differ} voters of {name} have changed at once"))?;
+        holds(differ <= 1, || format!("{differ} voters of {name} changed at the same time"))?;
         let newest = Version(lease.revision).max(record.changed).max(record.replica_version).max(record.links_version);
         holds(newest <= cluster.version(), || format!("workload {name} is newer than the state"))?;
-        holds(record.stopped.is_none() || !record.is_wanted(), || format!("{name} is stopped and wanted"))?;
-        holds(record.standbys.is_empty() || voters == 0, || format!("{name} has standbys beside its candidates"))?;
+        holds(record.stopped.is_none() || !record.is_wanted(), || format!("{name} is both stopped and set to run"))?;
+        holds(record.standbys.is_empty() || voters == 0, || format!("{name} has both standbys and candidates"))?;
         let is_apart =
             record.spares.nodes.iter().all(|spare| voters == 0 && !record.placements.contains_key(&spare.node));
-        holds(is_apart, || format!("{name} has a spare beside a lease or a placement"))?;
+        holds(is_apart, || format!("{name} has a spare that conflicts with a lease or a placement"))?;
         history::check(name, record)?;
         data::check(name, record, cluster)?;
     }

@@ -120,26 +120,27 @@ impl SecretTarget {
 pub fn check_uses(workload: &Name, uses: &[SecretUse], environment: &BTreeMap<String, String>) -> Result<(), Refusal> {
     let invalid = |found: String, hint: &str| Err(Refusal::new(code::SECRET_INVALID, found, hint));
     if uses.len() > USES_MAX {
-        let found = format!("{workload} uses {} secrets, and the limit is {USES_MAX}", uses.len());
-        return invalid(found, "Put several values into one secret, and pass it as a file");
+        let found = format!("{workload} uses {} secrets, but the limit is {USES_MAX}", uses.len());
+        return invalid(found, "Combine several values into one secret, and pass it as a file");
     }
     let mut taken: BTreeSet<SecretTarget> = environment.keys().cloned().map(SecretTarget::Variable).collect_set();
     if uses.iter().any(|used| matches!(used.target, SecretTarget::File(_)))
         && !taken.insert(SecretTarget::Variable(DIRECTORY_VARIABLE.to_owned()))
     {
-        let found = format!("{workload} sets {DIRECTORY_VARIABLE}, which holds the directory of its secret files");
+        let found =
+            format!("{workload} sets {DIRECTORY_VARIABLE}, which is reserved for the directory of its secret files");
         return invalid(found, "Remove that variable");
     }
     for SecretUse { name, target, .. } in uses {
         if !target.is_valid() {
             let (kind, hint) = match target {
                 SecretTarget::File(_) => ("file", "Use letters, digits, _, - and . without a directory or leading dot"),
-                SecretTarget::Variable(_) => ("variable", "Use letters, digits and _, and do not begin with a digit"),
+                SecretTarget::Variable(_) => ("variable", "Use letters, digits and _, and do not start with a digit"),
             };
-            return invalid(format!("{workload} asks for the secret {name} under an invalid {kind} name"), hint);
+            return invalid(format!("{workload} uses an invalid {kind} name for secret {name}"), hint);
         }
         if taken.iter().any(|other| other.overlaps(target)) {
-            return invalid(format!("{workload} gets the {target} twice"), "Remove one of the two, or rename it");
+            return invalid(format!("{workload} defines the {target} twice"), "Remove or rename one of them");
         }
         taken.insert(target.clone());
     }
@@ -155,7 +156,7 @@ pub fn check_size(name: &Name, bytes: usize) -> Result<(), Refusal> {
     let (found, hint) = match bytes {
         0 => ("is empty".to_owned(), "Check the file, or the command that writes the value"),
         1..=VALUE_BYTES_MAX => return Ok(()),
-        _ => (format!("has more than {} KiB, the limit", VALUE_BYTES_MAX >> 10), "Split it into several secrets"),
+        _ => (format!("exceeds the limit of {} KiB", VALUE_BYTES_MAX >> 10), "Split it into several secrets"),
     };
     Err(Refusal::new(code::SECRET_INVALID, format!("the value for the secret {name} {found}"), hint))
 }
@@ -218,14 +219,14 @@ impl SecretRecords {
             let Some(value) = self.of(used) else {
                 return Err(Refusal::new(
                     code::SECRET_UNKNOWN,
-                    format!("the value {version} of the secret {name} is no longer kept"),
-                    "Make the change with postroad workload set, and name the secret again for its newest value",
+                    format!("version {version} of secret {name} is no longer stored"),
+                    "Make the change with postroad workload set, and specify the secret again to use its latest value",
                 ));
             };
             if matches!(target, SecretTarget::Variable(_)) && !value.is_text {
                 return Err(Refusal::new(
                     code::SECRET_INVALID,
-                    format!("the value of the secret {name} is binary, so it cannot be the {target}"),
+                    format!("secret {name} has a binary value, so it cannot be passed as the {target}"),
                     format!("Use a text value, or pass the secret as a file: --secret-file {name}"),
                 ));
             }

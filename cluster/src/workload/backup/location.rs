@@ -61,8 +61,9 @@ pub fn check(location: &str) -> Result<(), Refusal> {
     if address.contains('@') {
         // Reject credentials because the location appears in `status` and in the audit log. Do not echo them in the
         // error.
-        let hint = "Leave that out, and give RESTIC_REST_USERNAME and RESTIC_REST_PASSWORD in the file of --env-file";
-        return refuse("the location of the backups has a user or a password in it".to_owned(), hint);
+        let hint = "Remove them, and set RESTIC_REST_USERNAME and RESTIC_REST_PASSWORD in the file that you pass to \
+                    --env-file";
+        return refuse("the backup location must not contain a username or password".to_owned(), hint);
     }
     let is_plain = location.len() <= SETTING_PATH_BYTES_MAX && printable(location) == location;
     let is_directory = location.starts_with('/') && location != "/" && location.split('/').all(|part| part != "..");
@@ -71,9 +72,9 @@ pub fn check(location: &str) -> Result<(), Refusal> {
         return Ok(());
     }
     refuse(
-        format!("{:?} is not a location for backups", cleaned(location, 100)),
-        "Give a bucket, such as s3:https://s3.example.org/bucket, or the absolute path of a directory that every host \
-         has mounted. restic's b2:, azure:, swift: and rest: work too",
+        format!("{:?} is not a valid backup location", cleaned(location, 100)),
+        "Use a bucket, such as s3:https://s3.example.org/bucket, or the absolute path of a directory that is mounted \
+         on every host. restic's b2:, azure:, swift: and rest: backends also work",
     )
 }
 

@@ -186,14 +186,14 @@ impl ContainerSpec {
     pub fn anchor(&self) -> Option<Anchor> {
         let data = self.mounts.iter().find(|mount| mount.kind == MountKind::Data);
         let (code, reason, remedy) = if self.host_uses.contains(&HostUse::Devices) {
-            (code::AVAILABILITY_HAS_DEVICES, "uses a device of its node".to_owned(), "take the device away".to_owned())
+            (code::AVAILABILITY_HAS_DEVICES, "uses a device on its node".to_owned(), "remove the device".to_owned())
         } else if self.host_uses.contains(&HostUse::Pids) {
             let reason = "shares a PID namespace, so its processes can outlive it".to_owned();
-            (code::AVAILABILITY_SHARED_PID_NAMESPACE, reason, "take the pid setting away".to_owned())
+            (code::AVAILABILITY_SHARED_PID_NAMESPACE, reason, "remove the pid setting".to_owned())
         } else {
             let mount = data?;
             let word = cleaned(mount.word(), SETTING_PATH_BYTES_MAX);
-            let remedy = format!("declare what holds no data, with --mount {word}=scratch, config or host");
+            let remedy = format!("mark the mounts that hold no data, with --mount {word}=scratch, config or host");
             (code::AVAILABILITY_HAS_MOUNTS, format!("keeps the data of {} on its node", mount.place()), remedy)
         };
         Some(Anchor { code, reason, remedy })
@@ -213,13 +213,13 @@ impl Anchor {
     /// Returns a refusal with the anchor's code otherwise.
     pub fn check(&self, name: &Name, nodes: usize, replicas: u32, has_two_slots: bool) -> Result<(), Refusal> {
         let (limit, step) = if replicas > 1 {
-            ("cannot have several replicas", "Run one replica on one node: --replicas 1 --on NODE")
+            ("cannot have multiple replicas", "Run one replica on one node: --replicas 1 --on NODE")
         } else if nodes == 0 && self.is_data() {
-            ("cannot run on any node", "Name the node that has the data: --on NODE")
+            ("needs an explicit list of nodes", "Specify the node that has the data: --on NODE")
         } else if nodes != 1 && !self.is_data() {
-            ("needs exactly one node", "Name that node alone: --on NODE")
+            ("needs exactly one node", "Specify only that node: --on NODE")
         } else if has_two_slots {
-            ("cannot run twice during an update", "Run it as a plain container: --kind container")
+            ("cannot run two instances during an update", "Run it as a plain container: --kind container")
         } else {
             return Ok(());
         };
@@ -230,14 +230,14 @@ impl Anchor {
     /// Returns the error for an attempt to move or duplicate a workload that has already run with this anchor.
     #[must_use]
     pub fn holds(&self, name: &Name) -> Refusal {
-        let message = format!("{name} {}, so it stays there as one replica", self.reason);
+        let message = format!("{name} {}, so it must stay there as a single replica", self.reason);
         let step = if self.is_data() {
-            format!("To take the data along, list both nodes, and then move it: postroad workload move {name} NODE")
+            format!("To move it with its data, list both nodes and then run: postroad workload move {name} NODE")
         } else {
-            "Leave it there".to_owned()
+            "Leave it on that node".to_owned()
         };
         let hint = format!(
-            "{step}. To set it free, first {}; repeat this when that change is proven: postroad workload wait \
+            "{step}. To lift this restriction, first {}. Retry once that change is proven: postroad workload wait \
              {name}",
             self.remedy
         );

@@ -103,20 +103,20 @@ impl CheckSpec {
             return invalid(format!("{name} has more than one health check"), hint);
         }
         if needs_port && port.is_none() {
-            let hint = "Say on which port the program accepts connections: --port PORT";
-            return invalid(format!("{name} has a health check and no port"), hint);
+            let hint = "Specify the port that the program listens on: --port PORT";
+            return invalid(format!("{name} has a health check but no port"), hint);
         }
         if let Some(words) = &self.command {
-            let hint = "Write it like this: --health-command \"/usr/bin/redis-cli -e ping\"";
+            let hint = "For example: --health-command \"/usr/bin/redis-cli -e ping\"";
             if !words.first().is_some_and(|program| program.starts_with('/')) {
-                return invalid(format!("the health command of {name} does not begin with an absolute path"), hint);
+                return invalid(format!("the health command of {name} must start with an absolute path"), hint);
             }
             if words.iter().any(|word| word.contains('\0')) {
                 return invalid(format!("the health command of {name} contains a NUL character"), hint);
             }
             if words.iter().map(|word| word.len() + 1).sum::<usize>() > COMMAND_BYTES_MAX {
                 let what = format!("the health command of {name} is longer than {COMMAND_BYTES_MAX} bytes");
-                return invalid(what, "Put the command into a script, and name the script");
+                return invalid(what, "Move the command into a script, and run that script instead");
             }
         }
         for (value, max, what, example) in [
@@ -126,8 +126,8 @@ impl CheckSpec {
             (self.start_period_seconds, PERIOD_SECONDS_MAX, "start period", "--health-start-period 300"),
         ] {
             if let Some(value) = value.filter(|value| !(1..=max).contains(value)) {
-                let hint = format!("Choose from 1 to {max}: {example}");
-                return invalid(format!("the {what} of the health check of {name} cannot be {value}"), &hint);
+                let hint = format!("Use a value from 1 to {max}: {example}");
+                return invalid(format!("{value} is not a valid health check {what} for {name}"), &hint);
             }
         }
         Ok(())

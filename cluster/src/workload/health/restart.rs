@@ -38,14 +38,14 @@ impl RestartBackoff {
         for (value, flag) in [(self.delay_seconds, "--restart-delay"), (self.delay_max_seconds, "--restart-delay-max")]
         {
             if let Some(value) = value.filter(|value| !(1..=DELAY_SECONDS_MAX).contains(value)) {
-                let hint = format!("Choose from 1 to {DELAY_SECONDS_MAX} seconds: {flag} 10");
-                return invalid(format!("{name} cannot wait {value} s before a restart"), hint);
+                let hint = format!("Use a value from 1 to {DELAY_SECONDS_MAX} seconds: {flag} 10");
+                return invalid(format!("{value} s is not a valid restart delay for {name}"), hint);
             }
         }
         match (self.delay_seconds, self.delay_max_seconds) {
             (Some(first), Some(longest)) if first > longest => invalid(
-                format!("the first restart delay of {name}, {first} s, is more than its longest, {longest} s"),
-                format!("Raise the longest delay: --restart-delay-max {first}"),
+                format!("the initial restart delay of {name} ({first} s) exceeds the maximum delay ({longest} s)"),
+                format!("Raise the maximum delay: --restart-delay-max {first}"),
             ),
             _ => Ok(()),
         }

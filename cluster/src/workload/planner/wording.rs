@@ -46,49 +46,51 @@ impl fmt::Display for Sentence<'_> {
 
 fn describe_reason(reason: Reason, name: NameOf<'_>) -> String {
     match reason {
-        Reason::NoReport { node } => format!("The leader waits for a report from {}.", name(node)),
-        Reason::NoImages { node } => format!("The leader waits until {} has the images.", name(node)),
-        Reason::TooFewRelays => format!("A lease needs {VOTERS_MIN} relays that answer, and there are fewer."),
+        Reason::NoReport { node } => format!("Waiting for a report from {}.", name(node)),
+        Reason::NoImages { node } => format!("Waiting for {} to fetch the images.", name(node)),
+        Reason::TooFewRelays => format!("Too few relays are reachable. A lease requires {VOTERS_MIN}."),
 
         Reason::OwnerInQuestion => {
-            "The leader starts nothing until it is settled which node owns the data, and that data is whole.".to_owned()
+            "No replica starts until the owner of the data is known and its data is intact.".to_owned()
         }
         Reason::MoveCopying { owner, to } => format!(
-            "{} is copying the data to {}. The replica stops for the move once little is left to send.",
+            "{} is copying the data to {}. The replica will stop for the move when the copy is almost complete.",
             name(owner),
             name(to)
         ),
         Reason::MoveAwaitsUpdate { to } => {
-            format!("The move of the data to {} waits for the end of the update.", name(to))
+            format!("The data will move to {} after the update finishes.", name(to))
         }
         Reason::MoveAwaitsLastCopy { owner, to } => {
-            format!(
-                "The leader waits until {} has stopped the replica and {} has the last copy.",
-                name(owner),
-                name(to)
-            )
+            format!("Waiting for {} to stop the replica and for {} to receive the final copy.", name(owner), name(to))
         }
         Reason::OwnerReportedLately { owner } => {
-            format!("{} has reported sound data a moment ago. The promotion goes on if it stays silent.", name(owner))
+            format!(
+                "{} recently reported that its data is intact. The promotion continues if that node stays unreachable.",
+                name(owner)
+            )
         }
         Reason::OwnerMayStillRun { owner } => format!(
-            "The promotion waits for the proof that {0} runs no replica: a majority of the voting relays must report \
-             that its lease has run out. Where there is no lease, {0} itself must report that it runs none.",
+            "The promotion is waiting for proof that {0} is not running a replica. A quorum of voting relays must \
+             report that its lease has expired. If there is no lease, {0} itself must report that no replica is \
+             running.",
             name(owner)
         ),
         Reason::PromotionUnrecorded { to } => {
-            format!("The promotion waits until {} has recorded that it takes no copy from the old owner.", name(to))
+            format!("The promotion is waiting for {} to record that it rejects copies from the old owner.", name(to))
         }
-        Reason::RestoreUnresolved => "A host knows of a later owner of the data than the backup does, and that owner \
-                                      has not reported. An operator has to promote the node to go on with."
-            .to_owned(),
+        Reason::RestoreUnresolved => {
+            "An operator must choose a node and promote it. A host reports a more recent owner of the data than the \
+             backup has, and that owner has not reported."
+                .to_owned()
+        }
         Reason::OwnerUnavailable { owner } => format!(
-            "{} does not answer or has lost the data. The leader waits for it, or for a promotion by an operator.",
+            "{} is unreachable or has lost the data. Waiting for it to recover, or for a manual promotion.",
             name(owner)
         ),
         Reason::OwnerMayBeAlive { owner } => format!(
-            "{} does not answer, but the voters have not shown that its replica has stopped. The time of \
-             --promote-after does not run meanwhile.",
+            "{} is unreachable, but the voters have not confirmed that its replica has stopped. The --promote-after \
+             timer does not run until they do.",
             name(owner)
         ),
         Reason::OwnerSilentTooBriefly { owner, to, left } => format!(
@@ -98,163 +100,172 @@ fn describe_reason(reason: Reason, name: NameOf<'_>) -> String {
             name(owner)
         ),
         Reason::CopyTooOld { node } => format!(
-            "The copy on {} may lack more than --max-loss allows, so only an operator can promote it.",
+            "The copy on {} can only be promoted manually, because the data loss might exceed --max-loss.",
             name(node)
         ),
         Reason::RestorePreparing { node } => format!(
-            "{} is getting and verifying the moment to restore. The workload is left alone until that has succeeded.",
+            "{} is fetching and verifying the restore point. The workload is not affected until that succeeds.",
             name(node)
         ),
-        Reason::RestoreAwaitsUpdate => "The restore stops the workload once its update has ended.".to_owned(),
+        Reason::RestoreAwaitsUpdate => "The restore will stop the workload after its update finishes.".to_owned(),
         Reason::RestoreWriting { node } => {
             format!("The workload is stopped until {} has written the restored files.", name(node))
         }
-        Reason::NoWholeCopy => "No node that could be promoted answers with a whole copy of the data.".to_owned(),
+        Reason::NoWholeCopy => {
+            "No node that is eligible for promotion is reachable and has a complete copy of the data.".to_owned()
+        }
         Reason::StandbyCannotStart { node } => format!(
-            "{} could not start the workload on all of its data, so only an operator can promote it.",
+            "{} can only be promoted manually, because it could not start the workload with all of its data.",
             name(node)
         ),
-        Reason::NoNodeForData => "No other listed node could take the data. A node must answer, run workloads, not be \
-                                  drained, and keep no old data of this workload."
-            .to_owned(),
+        Reason::NoNodeForData => {
+            "No other listed node can take the data. A node must be reachable, run workloads, not be drained, and have \
+             no old data from this workload."
+                .to_owned()
+        }
         Reason::NextStandbyCopying { node } => {
-            format!("{} becomes the standby of the data once it has a current copy.", name(node))
+            format!("{} will become the standby once its copy is up to date.", name(node))
         }
         Reason::RetryDelayed { left } => {
-            format!("The last attempt has failed. The leader tries again in {} s.", whole_seconds(left))
+            format!("The last attempt failed. Retrying in {} s.", whole_seconds(left))
         }
 
         Reason::SpareMayRun { node } => {
-            format!("The leader waits for the proof that the spare {} runs no replica.", name(node))
+            format!("Waiting for proof that the spare {} is not running a replica.", name(node))
         }
         Reason::LeaseUnconfirmed { node } => format!(
-            "The replica on {0} has got its lease without a restart, and could still outlast it. No other node may \
-             take over or be promoted until {0} confirms the lease. That takes up to a minute, or {1} min if an earlier \
-             release has started the replica. A restart ends the wait.",
+            "Failover and promotion are blocked until {0} confirms the lease. Its replica got the lease without a \
+             restart, and could keep running after the lease expires. Confirmation takes up to a minute, or {1} min if \
+             an earlier release started the replica. A restart ends the wait.",
             name(node),
             OUTLIVES_NODE.as_secs() / 60
         ),
         Reason::UnconfirmedNodeSilent { node } => format!(
-            "{} does not answer, and its replica could outlast the lease that it has got without a restart. Nothing \
-             changes until that node answers, or has been removed for {} min.",
+            "{} is unreachable. Its replica got the lease without a restart, and could keep running after the lease \
+             expires. Nothing changes until the node is back, or until {} min after it is removed.",
             name(node),
             OUTLIVES_REMOVAL.as_secs() / 60
         ),
         Reason::OriginalNotTakenOver { node } => {
-            format!("The leader waits until {} has taken the original over.", name(node))
+            format!("Waiting for {} to take over the original.", name(node))
         }
         Reason::OriginalHasRivals { node } => {
-            format!("{} gives the original back once it is proved that no other node runs a replica.", name(node))
+            format!(
+                "{} will give back the original once it is proven that no other node is running a replica.",
+                name(node)
+            )
         }
         Reason::OriginalNotGivenBack { node } => {
-            format!("The leader waits until {} has given the original back.", name(node))
+            format!("Waiting for {} to give back the original.", name(node))
         }
 
         Reason::CommandRunning { node } => {
-            format!("The leader waits for the end of the command of --before-rollout on {}.", name(node))
+            format!("Waiting for the --before-rollout command to finish on {}.", name(node))
         }
         Reason::CommandFailed => {
-            "The command of --before-rollout has failed, and is not run again by itself.".to_owned()
+            "The --before-rollout command failed and will not be retried automatically.".to_owned()
         }
-        Reason::NoNodeForCommand => "No node could run the command of --before-rollout yet.".to_owned(),
-        Reason::ImagesOnTheirWay => "The leader waits until the workload's nodes have its images.".to_owned(),
+        Reason::NoNodeForCommand => "No node can run the --before-rollout command yet.".to_owned(),
+        Reason::ImagesOnTheirWay => "Waiting for the workload's nodes to fetch its images.".to_owned(),
         Reason::RevisionOnTrial { revision } => {
-            format!("The leader waits until a replica of revision {revision} has been healthy for --prove-after.")
+            format!("Waiting for a replica of revision {revision} to stay healthy for the --prove-after period.")
         }
         Reason::RevisionSpreading { revision } => {
-            format!("The leader waits until every replica runs revision {revision} and is healthy.")
+            format!("Waiting until every replica is running revision {revision} and is healthy.")
         }
-        Reason::RolloutFailed => {
-            "The last rollout has failed. The leader waits for healthy replicas, or for another update.".to_owned()
-        }
-        Reason::RestartOnTrial => "The restart goes on once its first replica has stayed healthy.".to_owned(),
-        Reason::RestartSpreading => "The leader waits until every replica has restarted and is healthy.".to_owned(),
-        Reason::RestartHalted => "A restarted replica has failed, so the others are not restarted.".to_owned(),
+        Reason::RolloutFailed => "The last rollout failed. Waiting for healthy replicas or another update.".to_owned(),
+        Reason::RestartOnTrial => "The restart will continue if the first restarted replica stays healthy.".to_owned(),
+        Reason::RestartSpreading => "Waiting until every replica has restarted and is healthy.".to_owned(),
+        Reason::RestartHalted => "The restart is halted because a restarted replica failed.".to_owned(),
 
-        Reason::VotersRemoved => "Most voters of the lease were removed. The leader names new ones, or goes on \
-                                  without a lease, once every old promise has expired and a candidate has reported \
-                                  for as long."
-            .to_owned(),
-        Reason::VotersChangedLately => "This is routine, and a running replica keeps running. The leader changes the \
-                                        relays that vote on the lease one at a time, and waits until the last change \
-                                        has taken effect."
-            .to_owned(),
-        Reason::VoterChangeUnsafe => {
-            "Too few voters support the lease's holder, so a change of voters could stop the replica.".to_owned()
+        Reason::VotersRemoved => {
+            "Most of the lease's voters were removed. The leader will choose new voters or continue without a lease \
+             once all old promises have expired and a candidate has been reporting for that long."
+                .to_owned()
         }
-        Reason::NoRelayToVote => "A voter of the lease is unfit, and no other relay could take its place.".to_owned(),
+        Reason::VotersChangedLately => {
+            "Waiting for the last voter change to take effect, because the relays that vote on the lease are changed \
+             one at a time. This is routine and does not affect a running replica."
+                .to_owned()
+        }
+        Reason::VoterChangeUnsafe => {
+            "Changing the voters could stop the replica, because too few of them support the lease holder.".to_owned()
+        }
+        Reason::NoRelayToVote => {
+            "One of the lease's voters needs to be replaced, but no other relay is available.".to_owned()
+        }
         Reason::VoterSilent { relay } => format!(
-            "The voting relay {} does not answer. After {} min of silence another relay takes its place, if one is free.",
+            "The voting relay {} is unreachable. It will be replaced after {} min if another relay is available.",
             name(relay),
             REPLACED_AFTER.as_secs() / 60
         ),
         Reason::LeaseStillNeeded { node } => {
-            format!("The lease ends once {} answers, and the voters support no other node.", name(node))
+            format!("The lease will end once {} is reachable and the voters support no other node.", name(node))
         }
         Reason::NoNodeForPlacements => {
-            "The workload leaves its lease once a node runs the replica, or could start one.".to_owned()
+            "The workload will drop its lease once a node is running the replica or is able to start one.".to_owned()
         }
         Reason::ChosenNodeNotStarted { node } => {
-            format!("The leader waits until {} has started the replica. Other nodes may try after a while.", name(node))
+            format!("Waiting for {} to start the replica. Other nodes may try after a delay.", name(node))
         }
         Reason::HolderSilent { holder } => format!(
-            "{} holds the lease, and the leader does not hear it. The lease stays as it is, because a change that \
-             the holder misses could stop its replica.",
+            "{} holds the lease but is not reporting to the leader. The lease is left unchanged, because the replica \
+             could stop if the holder missed a change.",
             name(holder)
         ),
         Reason::NoHolder => {
-            "The leader knows of no running replica. The candidates ask the voters for the lease themselves.".to_owned()
+            "No replica is known to be running. The candidates request the lease directly from the voters.".to_owned()
         }
         Reason::DrainHasNoSuccessor { node } => {
-            format!("{} is drained, and keeps the workload until another node could run it.", name(node))
+            format!("{} is drained, but keeps the workload until another node can run it.", name(node))
         }
-        Reason::Stopped => "The workload is stopped until somebody starts it.".to_owned(),
+        Reason::Stopped => "The workload stays stopped until you start it.".to_owned(),
         Reason::PromisesStillRun => {
-            "The stop is proved once no replica runs, and a majority of the voters has no promise left.".to_owned()
+            "The stop will be confirmed once no replica is running and a quorum of voters has no outstanding promise."
+                .to_owned()
         }
 
         Reason::ReplicaMayStillRun { node } => {
-            format!("The leader waits for the proof that the replica on {} has stopped.", name(node))
+            format!("Waiting for proof that the replica on {} has stopped.", name(node))
         }
         Reason::ReplicaNotReadyForLease { node } => format!(
-            "The replica gets a lease once {} and {VOTERS_MIN} relays answer, and no update is under way.",
+            "The replica will get a lease once {} and {VOTERS_MIN} relays are reachable and no update is in progress.",
             name(node)
         ),
         Reason::NoSuccessorWithImages { node } => {
             format!("{} keeps its replica until a listed node has the images.", name(node))
         }
         Reason::OnlyNodeCannotStart { node } => {
-            format!("Only {} may run the workload, and it could not start a replica now.", name(node))
+            format!("Only {} is allowed to run the workload, and it currently cannot start a replica.", name(node))
         }
-        Reason::SurplusStillNeeded => "A surplus replica stops once enough others serve.".to_owned(),
+        Reason::SurplusStillNeeded => "A surplus replica will stop once enough other replicas are serving.".to_owned(),
         Reason::NoFreeNode { missing } => format!(
-            "The workload lacks {missing} of its replicas, and no free node could start one. A node must be allowed, \
-             answer, have the images, and not have failed with this program."
+            "The workload is missing {missing} of its replicas, and no free node can start one. A node must be allowed \
+             to run it, be reachable, have the images, and have no earlier failure with this program."
         ),
         Reason::ReplicaNodeSilent { node } => {
-            format!("{} does not answer. Its replica counts as lost after --replace-after.", name(node))
+            format!("{} is unreachable. Its replica will be considered lost after --replace-after.", name(node))
         }
-        Reason::ReplicaNotServing { node } => format!("The leader waits until the replica on {} serves.", name(node)),
+        Reason::ReplicaNotServing { node } => format!("Waiting for the replica on {} to start serving.", name(node)),
         Reason::ReplicaOutdated { node } => format!(
-            "The replica on {} is replaced once the rollout or the restart allows it, and enough others serve.",
+            "The replica on {} will be replaced once the rollout or restart allows it and enough other replicas are \
+             serving.",
             name(node)
         ),
         Reason::FailbackNotDue { node } => format!(
-            "The workload returns to {} once that node has been healthy for the delay of --failback. It does not \
-             return during an update, or twice in {} min.",
+            "The workload will fail back to {} once that node has been healthy for the --failback delay. Failback does \
+             not happen during an update, or more than once in {} min.",
             name(node),
             FAILBACK_INTERVAL.as_secs() / 60
         ),
 
         Reason::TooManyStarting => {
-            format!("The replicas of {CHANGING_MAX} other workloads are starting, so this one waits for its turn.")
+            format!("This workload is queued, because {CHANGING_MAX} other workloads are already starting replicas.")
         }
         Reason::ProposalFull => {
-            "Many replicas have failed at once, so this failure waits for the next round.".to_owned()
+            "This failure will be handled in the next round, because many replicas failed at the same time.".to_owned()
         }
-        Reason::ProposalUnanswered => {
-            "The leader waits until the control nodes have agreed on its last plan.".to_owned()
-        }
+        Reason::ProposalUnanswered => "Waiting for the control nodes to commit the leader's last plan.".to_owned(),
     }
 }
 
@@ -273,11 +284,11 @@ fn list_nodes(nodes: &[NodeId], name: NameOf<'_>) -> String {
 /// Returns text that completes a sentence starting with "The leader", as do the functions below.
 fn describe_change(change: &Change, name: NameOf<'_>) -> String {
     match change {
-        Change::Candidates(nodes) => format!("lets {} ask for the lease", list_nodes(nodes, name)),
-        Change::VoterAdded(voter) => format!("gives {} a vote on the lease", name(voter.relay())),
-        Change::VoterRemoved(voter) => format!("takes the vote on the lease from {}", name(voter.relay())),
-        Change::VotersReplaced(_) => "names new voters for the lease".to_owned(),
-        Change::LeaseGivenUp(_) => "gives the lease up, since most of its voters are gone".to_owned(),
+        Change::Candidates(nodes) => format!("allows {} to request the lease", list_nodes(nodes, name)),
+        Change::VoterAdded(voter) => format!("adds {} as a voter on the lease", name(voter.relay())),
+        Change::VoterRemoved(voter) => format!("removes {} as a voter on the lease", name(voter.relay())),
+        Change::VotersReplaced(_) => "chooses new voters for the lease".to_owned(),
+        Change::LeaseGivenUp(_) => "drops the lease, because most of its voters are gone".to_owned(),
         Change::AnyNode => "stops waiting for the chosen node".to_owned(),
         Change::StopProved { .. } => "records that the workload has stopped".to_owned(),
         Change::Placed(nodes) => format!("places a replica on {}", list_nodes(nodes, name)),
@@ -286,12 +297,12 @@ fn describe_change(change: &Change, name: NameOf<'_>) -> String {
         Change::Renewed(node) => format!("replaces the outdated replica on {}", name(*node)),
         Change::Returned(node) => format!("returns the workload to {}", name(*node)),
         Change::Leased(_) | Change::LeasedInPlace => "gives the workload a lease".to_owned(),
-        Change::LeaseConfirmed => "records that the replica cannot outlast its lease".to_owned(),
-        Change::Standbys(nodes) => format!("has {} get the images", list_nodes(nodes, name)),
-        Change::MoveBegun => "begins the move".to_owned(),
-        Change::MoveGivenUp => "gives the move up, since its node cannot start the workload".to_owned(),
+        Change::LeaseConfirmed => "records that the replica cannot outlive its lease".to_owned(),
+        Change::Standbys(nodes) => format!("tells {} to fetch the images", list_nodes(nodes, name)),
+        Change::MoveBegun => "starts the move".to_owned(),
+        Change::MoveGivenUp => "aborts the move, because the destination cannot start the workload".to_owned(),
         Change::Adoption(AdoptionStep::TakenOver) => "records that the original was taken over".to_owned(),
-        Change::Adoption(AdoptionStep::Closed) => "has the original given back".to_owned(),
+        Change::Adoption(AdoptionStep::Closed) => "tells the original's node to give it back".to_owned(),
         Change::Adoption(AdoptionStep::GivenBack) => "removes the workload, whose original was given back".to_owned(),
         Change::Spares(SpareStep::Named { nodes, .. }) if nodes.is_empty() => {
             "records that no node would replace a lost replica if all control nodes went down".to_owned()
@@ -303,11 +314,9 @@ fn describe_change(change: &Change, name: NameOf<'_>) -> String {
         Change::Spares(SpareStep::Forgotten(nodes)) => format!("forgets former spares: {}", list_nodes(nodes, name)),
         Change::Rollout(step) => describe_rollout_step(step, name),
         Change::Data { step, .. } => describe_data_step(step, name),
-        Change::Restore { step: RestoreStep::Writing, .. } => {
-            "stops the workload for the restore of its data".to_owned()
-        }
+        Change::Restore { step: RestoreStep::Writing, .. } => "stops the workload to restore its data".to_owned(),
         Change::Restore { step: RestoreStep::Ended(_), .. } => "ends the restore".to_owned(),
-        Change::ImageHost(node) => format!("lets {} back up the images", name(*node)),
+        Change::ImageHost(node) => format!("assigns {} to back up the images", name(*node)),
     }
 }
 
@@ -315,35 +324,35 @@ fn describe_rollout_step(step: &RolloutStep, name: NameOf<'_>) -> String {
     match step {
         RolloutStep::Proven(revision) => format!("records that revision {revision} is proven"),
         RolloutStep::ReplicaFailed { node, .. } => format!("records that the replica on {} has failed", name(*node)),
-        RolloutStep::NodeLost(node) => format!("gives up the trial on {}, which does not answer", name(*node)),
-        RolloutStep::Stalled { .. } | RolloutStep::ReplicaStalled { .. } => {
-            "ends the rollout, which makes no progress".to_owned()
-        }
+        RolloutStep::NodeLost(node) => format!("aborts the trial on {}, which is unreachable", name(*node)),
+        RolloutStep::Stalled { .. } | RolloutStep::ReplicaStalled { .. } => "aborts the stalled rollout".to_owned(),
         RolloutStep::Finished => "records that the rollout is complete".to_owned(),
-        RolloutStep::Prepared => "lets the rollout begin".to_owned(),
-        RolloutStep::Unprepared { node, .. } => format!("ends the rollout, which {} cannot prepare", name(*node)),
+        RolloutStep::Prepared => "starts the rollout".to_owned(),
+        RolloutStep::Unprepared { node, .. } => {
+            format!("aborts the rollout, because {} cannot prepare for it", name(*node))
+        }
         RolloutStep::Restart(None) => "records that the restart is complete".to_owned(),
-        RolloutStep::Restart(Some(RestartState::Halted(_))) => "halts the restart, since a replica failed".to_owned(),
-        RolloutStep::Restart(Some(_)) => "lets the restart go on".to_owned(),
-        RolloutStep::CommandBegun { node, .. } => format!("runs the command of --before-rollout on {}", name(*node)),
-        RolloutStep::CommandEnded { .. } => "records the end of the command of --before-rollout".to_owned(),
+        RolloutStep::Restart(Some(RestartState::Halted(_))) => "halts the restart, because a replica failed".to_owned(),
+        RolloutStep::Restart(Some(_)) => "continues the restart".to_owned(),
+        RolloutStep::CommandBegun { node, .. } => format!("runs the --before-rollout command on {}", name(*node)),
+        RolloutStep::CommandEnded { .. } => "records that the --before-rollout command has ended".to_owned(),
     }
 }
 
 fn describe_data_step(step: &DataStep, name: NameOf<'_>) -> String {
     match step {
-        DataStep::Recorded => "records that the owner has taken the data over".to_owned(),
-        DataStep::Receivers { .. } => "changes the nodes that get copies of the data".to_owned(),
+        DataStep::Recorded => "records that the owner has taken over the data".to_owned(),
+        DataStep::Receivers { .. } => "changes which nodes receive copies of the data".to_owned(),
         DataStep::Discarded(node) => format!("records that {} has deleted its data", name(*node)),
         DataStep::Begun { to, cause: ChangeCause::Move | ChangeCause::Drain } => {
-            format!("begins to move the data to {}", name(*to))
+            format!("starts moving the data to {}", name(*to))
         }
-        DataStep::Begun { to, .. } => format!("begins to promote {}", name(*to)),
-        DataStep::Stopping => "stops the replica, so that the rest of the data can move".to_owned(),
-        DataStep::Fencing => "has the standby refuse further copies from the old owner".to_owned(),
-        DataStep::Committed { .. } => "gives the data its new owner".to_owned(),
+        DataStep::Begun { to, .. } => format!("starts promoting {}", name(*to)),
+        DataStep::Stopping => "stops the replica so that the remaining data can be copied".to_owned(),
+        DataStep::Fencing => "tells the standby to reject further copies from the old owner".to_owned(),
+        DataStep::Committed { .. } => "transfers the data to its new owner".to_owned(),
         DataStep::GivenUp { node, .. } => {
-            format!("gives up the change of the data's owner, because of {}", name(*node))
+            format!("aborts the ownership change because of {}", name(*node))
         }
         DataStep::Resolved { owner, .. } => format!("records that {} owns the data after the restore", name(*owner)),
     }

@@ -26,12 +26,12 @@ impl Hsts {
                 ("subdomains", _) => subdomains = true,
                 ("preload", _) => preload = true,
                 (_, Ok(number)) if seconds.is_none() => seconds = Some(number),
-                _ => return Err("whose #hsts takes only one number of seconds, subdomains and preload"),
+                _ => return Err("#hsts accepts only one duration in seconds, subdomains and preload"),
             }
         }
         let seconds = seconds.unwrap_or(YEAR_SECONDS);
         if preload && (!subdomains || seconds < YEAR_SECONDS) {
-            return Err("whose preload needs subdomains and at least a year");
+            return Err("preload requires subdomains and a duration of at least one year");
         }
         Ok(Self { seconds, subdomains, preload })
     }

@@ -68,7 +68,7 @@ pub(super) const fn scheme(is_secure: bool) -> &'static str {
 
 fn invalid(address: &str, why: &str, hint: &str) -> Refusal {
     let shown: String = address.chars().take(80).collect();
-    Refusal::new(code::ADDRESS_INVALID, format!("the address is {shown:?}, {why}"), hint)
+    Refusal::new(code::ADDRESS_INVALID, format!("invalid address {shown:?}: {why}"), hint)
 }
 
 /// Rejects a redirect that leads to another redirect. Browsers would cache a loop even after it was fixed.
@@ -80,8 +80,8 @@ fn check_redirects(addresses: &[HttpAddress]) -> Result<(), Refusal> {
             .filter(|address| address.matches(&to.host, &to.path))
             .max_by_key(|address| address.precedence());
         if next.is_some_and(|next| next.redirect.is_some()) {
-            let hint = format!("Redirect to the final address, or serve {to} with a further --from");
-            return Err(invalid(&address.to_string(), "whose redirect leads to a redirect", &hint));
+            let hint = format!("Redirect to the final address, or serve {to} with an additional --from");
+            return Err(invalid(&address.to_string(), "it redirects to another redirect", &hint));
         }
     }
     Ok(())
@@ -129,8 +129,8 @@ impl<'a> HttpAddresses<'a> {
         if addresses.len() > HTTP_ADDRESSES_MAX {
             return Err(Refusal::new(
                 code::ADDRESS_INVALID,
-                format!("{} HTTP addresses were given, and the limit is {HTTP_ADDRESSES_MAX}", addresses.len()),
-                "Use a wildcard name such as https://*.example.org, or https://*; both need a certificate from a file",
+                format!("too many HTTP addresses: {} (the limit is {HTTP_ADDRESSES_MAX})", addresses.len()),
+                "Use a wildcard such as https://*.example.org or https://*. Both require a certificate file",
             ));
         }
         Ok(addresses)
@@ -179,7 +179,7 @@ pub(crate) fn http_free<'a>(
         if known.http().iter().any(|known| addresses.iter().any(|address| address.conflicts(known))) {
             return Err(Refusal::new(
                 code::LISTEN_TAKEN,
-                format!("{node} sends requests to {listen} to the {kind} {other} already"),
+                format!("{node} already routes requests for {listen} to {kind} {other}"),
                 "Choose another name or path",
             ));
         }
@@ -262,21 +262,21 @@ impl fmt::Display for RoutesView {
 impl HttpAddress {
     /// Parses a URL with its options. Each option starts with `#`, which cannot appear in a request.
     fn parse(text: &str) -> Result<Self, Refusal> {
-        let hint = "Write for example https://example.org#hsts, https://example.org#hsts=86400,subdomains, \
+        let hint = "Examples: https://example.org#hsts, https://example.org#hsts=86400,subdomains, \
                     https://api.example.org#service=api#port=8000 or \
                     https://www.example.org#redirect=https://example.org";
         let refuse = |why: &str| invalid(text, why, hint);
         let mut parts = text.split('#');
         let mut address = Self::parse_url(parts.next().unwrap_or_default())?;
         if text.len() > HTTP_ADDRESS_BYTES_MAX {
-            return Err(refuse("which is too long"));
+            return Err(refuse("it is too long"));
         }
         for option in parts {
             match option.split_once('=').map_or((option, None), |(key, value)| (key, Some(value))) {
                 ("hsts", value) if address.hsts.is_none() => {
                     let is_ip = address.host.as_ref().is_some_and(|host| host.parse::<core::net::Ipv4Addr>().is_ok());
                     if !address.is_secure || is_ip {
-                        return Err(refuse("but browsers accept HSTS only with https:// and a name"));
+                        return Err(refuse("browsers accept HSTS only with https:// and a host name"));
                     }
                     address.hsts = Some(Hsts::parse(value).map_err(refuse)?);
                 }
@@ -284,72 +284,72 @@ impl HttpAddress {
                     let to = Self::parse_url(url)?;
                     let path = to.segments().flat_map(|segment| ["/", segment]).collect();
                     let is_exact = !to.is_wildcard() && to.segments().all(|segment| segment != "..");
-                    let host = to.host.filter(|_| is_exact).ok_or_else(|| refuse("whose redirect has a * or .."))?;
+                    let host =
+                        to.host.filter(|_| is_exact).ok_or_else(|| refuse("a redirect cannot contain * or .."))?;
                     address.redirect = Some(Redirect { is_secure: to.is_secure, host, path });
                 }
                 ("service", Some(service)) if address.backend.service.is_empty() => {
                     if !is_engine_name(service) {
-                        return Err(refuse("whose #service is not the name of a service"));
+                        return Err(refuse("#service is not a valid service name"));
                     }
                     service.clone_into(&mut address.backend.service);
                 }
                 ("port", Some(digits)) if address.backend.port.is_none() => {
                     let Ok(port @ 1..) = digits.parse::<u16>() else {
-                        return Err(refuse("whose #port is not a number from 1 to 65535"));
+                        return Err(refuse("#port must be a number from 1 to 65535"));
                     };
                     address.backend.port = Some(port);
                 }
                 _ => {
-                    return Err(refuse(
-                        "which may have only the options #service, #port, #hsts and #redirect, each once",
-                    ));
+                    return Err(refuse("only #service, #port, #hsts and #redirect are allowed, each once"));
                 }
             }
         }
         if address.redirect.is_some() && address.backend != Backend::default() {
-            return Err(refuse("but the requests of a redirect reach no service or port"));
+            return Err(refuse("#redirect cannot be combined with #service or #port"));
         }
         Ok(address)
     }
 
     fn parse_url(text: &str) -> Result<Self, Refusal> {
         let refuse = |why: &str, hint: &str| invalid(text, why, hint);
-        let examples = "Write for example https://example.org, http://example.org/shop or http://* for every name";
+        let examples = "Examples: https://example.org, http://example.org/shop, or http://* to match any host name";
         let (is_secure, rest) = match text.split_once("://") {
             Some(("http", rest)) => (false, rest),
             Some(("https", rest)) => (true, rest),
             Some((scheme, _)) if scheme.eq_ignore_ascii_case("http") || scheme.eq_ignore_ascii_case("https") => {
-                return Err(refuse("whose scheme has capitals", "Write http:// or https:// in lower case"));
+                return Err(refuse("the scheme contains capitals", "Write http:// or https:// in lower case"));
             }
-            _ => return Err(refuse("which begins with neither http:// nor https://", examples)),
+            _ => return Err(refuse("it must start with http:// or https://", examples)),
         };
         if text.len() > HTTP_ADDRESS_BYTES_MAX {
-            return Err(refuse("which is too long", examples));
+            return Err(refuse("it is too long", examples));
         }
         let (host, path) = rest.split_at(rest.find('/').unwrap_or(rest.len()));
         if host.contains(',') {
-            return Err(refuse("which has a comma", "Give each address by itself: repeat --from"));
+            return Err(refuse("the host contains a comma", "Use a separate --from for each address"));
         }
         if !host.is_ascii() {
-            let hint = "Write an international name as DNS has it, such as xn--bcher-kva.example for bücher.example";
-            return Err(refuse("whose host has characters outside ASCII", hint));
+            let hint = "Use Punycode for international names, such as xn--bcher-kva.example for bücher.example";
+            return Err(refuse("the host contains non-ASCII characters", hint));
         }
         if host.contains(':') {
-            let hint = "Leave the port out: each host has its own, in [http] of its postroad.toml. For the port of a \
-                        container, end the address with #port=PORT";
-            return Err(refuse("which has a port", hint));
+            let hint = "Remove the port. Each host sets its own in [http] of its postroad.toml. To select a \
+                        container's port, append #port=PORT to the address";
+            return Err(refuse("it must not include a port", hint));
         }
         let name = host.strip_prefix("*.").unwrap_or(host);
         if host != "*" && name.contains('*') {
-            let hint = "Write * for the whole first label, as in https://*.example.org, or http://* for every name";
-            return Err(refuse("whose * is not the first label of its host", hint));
+            let hint =
+                "Use * as the entire first label, as in https://*.example.org, or http://* to match any host name";
+            return Err(refuse("* is allowed only as the first label of the host", hint));
         }
         if host != "*" && !is_dns_name(name) && host.parse::<core::net::Ipv4Addr>().is_err() {
-            return Err(refuse("whose host is neither a name nor *", examples));
+            return Err(refuse("the host must be a valid name or *", examples));
         }
         let is_plain = |byte: u8| byte.is_ascii_graphic() && !matches!(byte, b'?' | b'#' | b'%' | b'\\' | b'"');
         if !path.bytes().all(is_plain) {
-            return Err(refuse("whose path has characters that are not allowed", examples));
+            return Err(refuse("the path contains invalid characters", examples));
         }
         let host = (host != "*").then(|| host.to_ascii_lowercase());
         let path = path.trim_end_matches('/').to_owned();
@@ -505,39 +505,39 @@ mod tests {
         assert_eq!(Ingress::parse("127.0.0.1:80").unwrap().port().unwrap().port(), 80);
         let too_many = "http://a ".repeat(HTTP_ADDRESSES_MAX + 1);
         for (text, reason) in [
-            ("ftp://example.org", "neither http:// nor https://"),
-            ("http://example.org:8080", "has a port"),
-            ("http://", "neither a name nor *"),
-            ("http://a b://", "neither http:// nor https://"),
-            ("http://exämple.org", "outside ASCII"),
-            ("HTTPS://example.org", "has capitals"),
-            ("https://a.org,https://b.org", "has a comma"),
-            ("http://a.*.org", "not the first label"),
-            ("http://*a.org", "not the first label"),
-            ("http://*.*.org", "not the first label"),
-            ("http://*.", "neither a name nor *"),
-            ("http://*.10.0.0.1", "neither a name nor *"),
-            ("http://example.org/a?b", "not allowed"),
-            (too_many.as_str(), "65 HTTP addresses"),
+            ("ftp://example.org", "must start with http:// or https://"),
+            ("http://example.org:8080", "must not include a port"),
+            ("http://", "must be a valid name or *"),
+            ("http://a b://", "must start with http:// or https://"),
+            ("http://exämple.org", "non-ASCII"),
+            ("HTTPS://example.org", "contains capitals"),
+            ("https://a.org,https://b.org", "contains a comma"),
+            ("http://a.*.org", "only as the first label"),
+            ("http://*a.org", "only as the first label"),
+            ("http://*.*.org", "only as the first label"),
+            ("http://*.", "must be a valid name or *"),
+            ("http://*.10.0.0.1", "must be a valid name or *"),
+            ("http://example.org/a?b", "invalid characters"),
+            (too_many.as_str(), "too many HTTP addresses: 65"),
             ("example.org", "not ip:port"),
             ("http://a.org#hsts", "only with https://"),
-            ("https://10.0.0.1#hsts", "and a name"),
-            ("https://a.org#hsts=1y", "number of seconds"),
-            ("https://a.org#hsts=1,2", "number of seconds"),
-            ("https://a.org#hsts=preload", "needs subdomains"),
-            ("https://a.org#hsts=5,subdomains,preload", "at least a year"),
+            ("https://10.0.0.1#hsts", "and a host name"),
+            ("https://a.org#hsts=1y", "duration in seconds"),
+            ("https://a.org#hsts=1,2", "duration in seconds"),
+            ("https://a.org#hsts=preload", "requires subdomains"),
+            ("https://a.org#hsts=5,subdomains,preload", "at least one year"),
             ("https://a.org#hsts#hsts", "each once"),
-            ("https://a.org#top", "only the options"),
-            ("https://a.org#service=", "not the name of a service"),
-            ("https://a.org#service=api:8000", "not the name of a service"),
+            ("https://a.org#top", "only #service, #port, #hsts and #redirect"),
+            ("https://a.org#service=", "not a valid service name"),
+            ("https://a.org#service=api:8000", "not a valid service name"),
             ("https://a.org#port=0", "from 1 to 65535"),
             ("https://a.org#port=1#port=2", "each once"),
-            ("https://a.org#port=1#redirect=https://b.org", "reach no service"),
-            ("https://a.org#redirect=b.org", "neither http:// nor https://"),
-            ("https://a.org#redirect=https://*.b.org", "has a *"),
+            ("https://a.org#port=1#redirect=https://b.org", "cannot be combined with #service or #port"),
+            ("https://a.org#redirect=b.org", "must start with http:// or https://"),
+            ("https://a.org#redirect=https://*.b.org", "cannot contain *"),
             ("https://a.org/b#redirect=https://a.org/c/../b", "or .."),
-            ("https://a.org/b#redirect=https://a.org//b/c", "leads to a redirect"),
-            ("http://a.org#redirect=http://b.org http://b.org#redirect=http://a.org", "leads to a redirect"),
+            ("https://a.org/b#redirect=https://a.org//b/c", "redirects to another redirect"),
+            ("http://a.org#redirect=http://b.org http://b.org#redirect=http://a.org", "redirects to another redirect"),
         ] {
             let refusal = Ingress::parse(text).unwrap_err();
             assert!(refusal.code == code::ADDRESS_INVALID && refusal.message.contains(reason), "{refusal}");

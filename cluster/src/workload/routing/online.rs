@@ -101,14 +101,14 @@ pub fn judge(mut answer: &[u8]) -> Option<Verdict> {
     loop {
         let status = answer.get(..12)?.strip_prefix(b"HTTP/1.").and_then(|rest| str::from_utf8(&rest[2..]).ok());
         let Some(status) = status.and_then(|digits| digits.parse::<u16>().ok()) else {
-            return Some(Err("its answer is not HTTP without TLS".to_owned()));
+            return Some(Err("its response is not plain HTTP".to_owned()));
         };
         answer = &answer[answer.windows(4).position(|bytes| bytes == b"\r\n\r\n")? + 4..];
         match status {
             100..200 => {}
             // A program that does not support HEAD returns 501.
             200..=499 | 501 => return Some(Ok(())),
-            _ => return Some(Err(format!("it answers with status {status}"))),
+            _ => return Some(Err(format!("it responds with status {status}"))),
         }
     }
 }

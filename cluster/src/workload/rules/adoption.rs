@@ -60,14 +60,14 @@ fn check(
     if !original.is_valid() {
         return Err(Refusal::new(
             code::WORKLOAD_INVALID,
-            format!("{node} has not described 1 to {SERVICES_MAX} containers with valid names, ids and policies"),
-            format!("See what it has found: postroad workload check {name}"),
+            format!("{node} did not report 1 to {SERVICES_MAX} containers with valid names, IDs and policies"),
+            format!("See what the node found: postroad workload check {name}"),
         ));
     }
     if !spec.on.is_empty() && !spec.on.contains(&original.node) {
         return Err(Refusal::new(
             code::AVAILABILITY_NODE_NOT_LISTED,
-            format!("{} runs on {node}, and the workload {name} may not run there", original.name),
+            format!("{} runs on {node}, but workload {name} is not allowed to run there", original.name),
             format!("Allow that node too: --on {node}"),
         ));
     }
@@ -85,12 +85,12 @@ fn check(
     if let Some((owner, _)) = adopted().find(|(_, other)| overlaps(other)) {
         return Err(Refusal::new(
             code::NAME_TAKEN,
-            format!("the workload {owner} has adopted {} on {node} already", original.name),
-            format!("Look at that workload: postroad workload show {owner}"),
+            format!("workload {owner} has already adopted {} on {node}", original.name),
+            format!("Inspect that workload: postroad workload show {owner}"),
         ));
     }
     if adopted().map(|(_, other)| other.bytes()).sum::<usize>() + original.bytes() > SPEC_BYTES_OF_ALL_MAX / 4 {
-        let found = "the cluster has no room to record more adopted containers";
+        let found = "the cluster has reached its size limit for records of adopted containers";
         return Err(Refusal::new(code::TOO_MANY, found, "Add the workload without adopting: postroad workload add"));
     }
     Ok(())
@@ -120,7 +120,7 @@ pub(crate) fn give_back(
     let Some(adoption) = &mut known.adoption else {
         return Err(Refusal::new(
             code::WORKLOAD_INVALID,
-            format!("the workload {name} has adopted nothing that could be given back"),
+            format!("workload {name} has no adopted containers to give back"),
             format!("Keep it on one node: postroad workload disable {name} --on NODE"),
         ));
     };

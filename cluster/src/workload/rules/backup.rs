@@ -94,8 +94,8 @@ pub(crate) fn apply(
 pub(super) fn backups_off() -> Refusal {
     Refusal::new(
         code::BACKUPS_OFF,
-        "the cluster makes no backups",
-        "Name their location: postroad backups set LOCATION --key-file FILE",
+        "backups are not configured for this cluster",
+        "Set a backup location: postroad backups set LOCATION --key-file FILE",
     )
 }
 
@@ -106,8 +106,8 @@ fn set(records: &mut WorkloadRecords, entry: Entry, target: BackupTarget) -> Res
     }
     location::check(&target.location)?;
     if target.minute_of_day >= MINUTES_OF_DAY {
-        let found = "the time of the nightly backups is not a time of day";
-        return Err(Refusal::new(code::BACKUP_LOCATION_INVALID, found, "Give one such as: --at 02:30"));
+        let found = "the nightly backup time is not a valid time of day";
+        return Err(Refusal::new(code::BACKUP_LOCATION_INVALID, found, "For example: --at 02:30"));
     }
     let audit = format!("backups go to {}", target.location);
     // The location or the key may have changed, so forget the last backup. This also lets hosts create missing
@@ -178,7 +178,9 @@ fn request(records: &mut WorkloadRecords, entry: Entry, workload: Option<&Name>)
     };
     let known = records.workloads.get_mut(name).ok_or_else(|| unknown(name))?;
     if !known.needs_backups() {
-        let found = format!("the workload {name} has no data to back up, and no image that only its hosts have");
+        let found = format!(
+            "workload {name} has nothing to back up: it has no data, and no images that exist only on its hosts"
+        );
         let hint = format!("See which of its mounts and directories count as data: postroad workload show {name}");
         return Err(Refusal::new(code::DATA_NO_COPY, found, hint));
     }

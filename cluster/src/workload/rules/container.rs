@@ -26,8 +26,8 @@ pub(super) fn check_definition(records: &WorkloadRecords, name: &Name, program: 
     }
     Err(Refusal::new(
         code::WORKLOAD_REVISION_UNKNOWN,
-        format!("that definition of the containers of {name} is no longer kept"),
-        format!("Choose a later revision, or go forward with a new one: postroad workload history {name}"),
+        format!("that container definition of {name} is no longer stored"),
+        format!("Choose a later revision, or deploy a new one: postroad workload history {name}"),
     ))
 }
 
@@ -62,20 +62,23 @@ pub(super) fn check(name: &Name, spec: &WorkloadSpec, cluster: &dyn ClusterInfo)
     cluster.check_level(Level(2))?;
     if let Some(image) = containers.images.values().find(|image| !image.is_valid()) {
         let found = format!("the image {:?} of {name} is not pinned", cleaned(&image.reference, SERVICE_BYTES_MAX));
-        return invalid(found, "Name it as the engine does: --image nginx:1.27");
+        return invalid(found, "Use the image name that the engine uses: --image nginx:1.27");
     }
     let is_wrong = |mount: &&Mount| !mount.is_valid() || !containers.images.contains_key(&mount.service);
     if let Some(mount) = containers.mounts.iter().find(is_wrong) {
         let found = format!("the mount {:?} of {name} is not valid", cleaned(&mount.place(), SERVICE_BYTES_MAX));
-        return invalid(found, "Use absolute paths, and letters, digits, _, - and . for a volume");
+        return invalid(found, "Use absolute paths. A volume name may contain only letters, digits, _, - and .");
     }
     let settings = &spec.program.settings;
     if settings.env_file.is_some() {
-        let found = format!("{name} consists of containers, which read no environment file of the host");
+        let found = format!("{name} runs in containers, which cannot use an environment file on the host");
         return invalid(found, "Pass the variables with --env or --secret-env");
     }
     if settings.workdir.as_deref() == Some(HOME) {
-        return invalid(format!("a container of {name} has no directory {HOME}"), "Give the path: --workdir /app");
+        return invalid(
+            format!("{HOME} is not a valid working directory for the containers of {name}"),
+            "Specify the path: --workdir /app",
+        );
     }
     let kind = spec.program.workload_kind();
     if kind.has_services() {
@@ -83,10 +86,10 @@ pub(super) fn check(name: &Name, spec: &WorkloadSpec, cluster: &dyn ClusterInfo)
     }
     if !containers.images.keys().eq([ONLY_SERVICE]) || containers.service != ONLY_SERVICE {
         let found = format!("{name} is a single container, with one image and no services");
-        return invalid(found, "Leave --service out, or give a project: --compose FILE");
+        return invalid(found, "Remove --service, or use a Compose project: --compose FILE");
     }
     if kind.updates_in_second_slot() && containers.uses_host_network {
-        let found = format!("{name} uses the host's network, where two slots would need the same port");
+        let found = format!("{name} uses the host network, so its old and new containers would need the same port");
         return invalid(found, "Run it as a plain container: --kind container");
     }
     Ok(())
@@ -96,26 +99,29 @@ fn check_project(name: &Name, spec: &WorkloadSpec, containers: &ContainerSpec) -
     let services = &containers.images;
     if containers.definition.is_none() || !(1..=SERVICES_MAX).contains(&services.len()) {
         let found = format!("{name} needs a Compose file with 1 to {SERVICES_MAX} services");
-        return invalid(found, "Give the file, or split the project: --compose compose.yaml");
+        return invalid(found, "Specify the file, or split up the project: --compose compose.yaml");
     }
     if let Some(service) = services.keys().find(|service| !is_engine_name(service)) {
-        let found = format!("{:?} is not a valid name for a service of {name}", cleaned(service, SERVICE_BYTES_MAX));
+        let found = format!("{:?} is not a valid service name in {name}", cleaned(service, SERVICE_BYTES_MAX));
         return invalid(found, format!("Use at most {SERVICE_BYTES_MAX} letters, digits, _, - and ."));
     }
     let is_asked = spec.port.is_some() || spec.check.is_some() || spec.program.settings.reload_signal.is_some();
     if (is_asked || !containers.service.is_empty()) && !services.contains_key(&containers.service) {
         let found = match containers.service.as_str() {
-            ONLY_SERVICE => format!("{name} does not say which service has its port, health check or reload signal"),
+            ONLY_SERVICE => {
+                format!("{name} does not specify which service its port, health check or reload signal applies to")
+            }
             service => format!("{name} has no service {:?}", cleaned(service, SERVICE_BYTES_MAX)),
         };
         let first = services.keys().next().map_or("", String::as_str);
-        return invalid(found, format!("Name one of its services: --service {first}"));
+        return invalid(found, format!("Specify one of its services: --service {first}"));
     }
     let program = &spec.program;
     let settings = &spec.program.settings;
     if !program.command.is_empty() || settings.user.is_some() || settings.group.is_some() || settings.workdir.is_some()
     {
-        let found = format!("{name} is a Compose project, and each service has its own command, user and directory");
+        let found =
+            format!("{name} is a Compose project, so the command, user and working directory are set per service");
         return invalid(found, "Set command, user and working_dir in the Compose file");
     }
     Ok(())
@@ -133,8 +139,8 @@ pub(super) fn check_same_kind(name: &Name, before: &ProgramSpec, after: &Program
         return Ok(());
     }
     invalid(
-        format!("{name} is {}, and cannot become {}", family(before), family(after)),
-        format!("Add another workload, and then remove this one: postroad workload remove {name}"),
+        format!("{name} is {} and cannot be changed to {}", family(before), family(after)),
+        format!("Add a new workload, then remove this one: postroad workload remove {name}"),
     )
 }
 
@@ -155,7 +161,8 @@ pub(crate) fn note_exec(
 ) -> Result<Applied, Refusal> {
     records.workloads.get(name).ok_or_else(|| unknown(name))?;
     if !(1..=EXEC_NOTE_BYTES_MAX).contains(&command.len()) || printable(command) != command {
-        let found = format!("the audit takes a command as one printable line of at most {EXEC_NOTE_BYTES_MAX} bytes");
+        let found =
+            format!("the command for the audit log must be one printable line of at most {EXEC_NOTE_BYTES_MAX} bytes");
         return invalid(found, format!("Run it with postroad workload exec {name} -- COMMAND"));
     }
     Ok(Applied::audited(format!("`{command}` is run in workload {name} on {}", name_of(node, cluster))))

@@ -184,7 +184,7 @@ fn in_progress(name: &Name, change: &OwnerChange, cluster: &dyn ClusterInfo) -> 
         code::DATA_CHANGE_IN_PROGRESS,
         format!("the workload {name} is waiting for the {}", describe(change, cluster)),
         format!(
-            "See how far that is: postroad workload data {name}; or give it up: postroad workload move {name} --cancel"
+            "Check its progress: postroad workload data {name}. To cancel it: postroad workload move {name} --cancel"
         ),
     )
 }
@@ -255,9 +255,9 @@ pub(super) fn check_removal(workload: &Name, known: &WorkloadRecord, node: NodeI
     }
     Err(Refusal::new(
         code::NODE_HAS_WORKLOADS,
-        format!("{name} still keeps data of the workload {workload}"),
+        format!("{name} still has data of workload {workload}"),
         format!(
-            "Delete it there: postroad workload data {workload} --discard {name}. If that host is gone for good: \
+            "Delete the data first: postroad workload data {workload} --discard {name}. If that host is gone for good: \
              postroad node remove {name} --force"
         ),
     ))
@@ -281,10 +281,10 @@ pub(super) fn check(name: &Name, known: &WorkloadRecord, cluster: &dyn ClusterIn
     let may_get = |to: NodeId| ownership.accepts_files_of(to) || ownership.receivers().any(|node| node == to);
     let is_possible =
         ownership.change.is_none_or(|change| may_get(change.to) && !ownership.discarding.contains(&change.to));
-    holds(is_possible, || format!("the data of {name} goes to a node that cannot have it"))?;
+    holds(is_possible, || format!("the data of {name} is being transferred to an ineligible node"))?;
     let placed = known.placements.iter().filter(|(_, placement)| !placement.is_leaving).map(|(node, _)| node);
     // The placement of a node that has been replaced by a successor ends automatically.
     let mut runners = known.lease.candidates.iter().chain(placed).filter(|node| cluster.node_name(**node).is_some());
     let stays = ownership.is_doubted || runners.all(|node| *node == owner);
-    holds(stays, || format!("{name} may run where its data is not"))
+    holds(stays, || format!("{name} is allowed to run on a node that does not own its data"))
 }

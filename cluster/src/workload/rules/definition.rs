@@ -36,10 +36,10 @@ pub(crate) fn define(
         return Ok(Applied::Unchanged);
     }
     let Some(containers) = &mut spec.program.containers else {
-        return invalid(format!("{name} has a definition and no containers"), "Name what it runs: --compose FILE");
+        return invalid(format!("{name} has a definition but no containers"), "Specify what to run: --compose FILE");
     };
     if sealed.ciphertext.0.len() > VALUE_BYTES_MAX + OVERHEAD_BYTES {
-        let found = format!("the definition of {name} has more than {} KiB, the limit", VALUE_BYTES_MAX >> 10);
+        let found = format!("the definition of {name} exceeds the limit of {} KiB", VALUE_BYTES_MAX >> 10);
         return invalid(found, "Put large files into the image");
     }
     containers.definition = Some(entry.version);
@@ -49,7 +49,9 @@ pub(crate) fn define(
         (None, None) => add(&mut next, entry, name, spec, cluster),
         (None, Some(original)) => adoption::adopt(&mut next, entry, &name, spec, original, cluster),
         (Some(changed), None) => set(&mut next, entry, &name, spec, changed, cluster),
-        (Some(_), Some(_)) => invalid(format!("{name} exists, and only a new workload can adopt"), "Use another name"),
+        (Some(_), Some(_)) => {
+            invalid(format!("{name} already exists, and only a new workload can adopt containers"), "Use another name")
+        }
     }?;
     secret::make_room(&mut next)?;
     *records = next;

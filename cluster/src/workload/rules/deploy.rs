@@ -164,7 +164,9 @@ pub(crate) fn roll_back_to(
         return Err(Refusal::new(code::WORKLOAD_REVISION_UNKNOWN, found, hint));
     };
     if revision.proven.is_none() {
-        let found = format!("revision {number} of {name} is not proven, and a rollback is never rolled back");
+        let found = format!(
+            "cannot roll back to revision {number} of {name}: it is not proven, and a failed rollback is never undone"
+        );
         return Err(Refusal::new(code::WORKLOAD_NO_PROVEN_REVISION, found, hint));
     }
     let current = history.current;
@@ -174,9 +176,10 @@ pub(crate) fn roll_back_to(
         container::check_definition(records, name, &restored.program)?;
         data::spec::check_rollback(name, known, number)?;
         spec::check_with_others(records, name, &restored, cluster).map_err(|mut refusal| {
-            refusal.message = format!("revision {number} does not fit the present settings: {}", refusal.message);
+            refusal.message =
+                format!("revision {number} is incompatible with the current settings: {}", refusal.message);
             refusal.hint =
-                format!("Change those first, or go forward with a new revision: postroad workload set {name}");
+                format!("Change those settings first, or deploy a new revision: postroad workload set {name}");
             refusal
         })?;
     }

@@ -50,14 +50,14 @@ pub(crate) fn check_removal(records: &WorkloadRecords, node: NodeId, name: &Name
         if record.adoption_under_way().is_some_and(|adoption| adoption.original.node == node) {
             return Err(Refusal::new(
                 code::NODE_HAS_WORKLOADS,
-                format!("the workload {workload} is taking its original on {name} over, or giving it back"),
+                format!("workload {workload} is still taking over or giving back its original on {name}"),
                 format!("If that host is gone for good: postroad workload remove {workload} --force"),
             ));
         }
         if record.spec.on.contains(&node) {
             return Err(Refusal::new(
                 code::NODE_HAS_WORKLOADS,
-                format!("the workload {workload} may run on {name}"),
+                format!("workload {workload} lists {name} as one of its nodes"),
                 take_off(workload, record, name),
             ));
         }
@@ -65,7 +65,7 @@ pub(crate) fn check_removal(records: &WorkloadRecords, node: NodeId, name: &Name
         if record.spec.consumers.contains_key(&node) {
             return Err(Refusal::new(
                 code::NODE_HAS_WORKLOADS,
-                format!("programs on {name} connect to the workload {workload}"),
+                format!("{name} has a listener for workload {workload}"),
                 format!("Remove that listener first: postroad workload set {workload} --no-from {name}"),
             ));
         }
@@ -74,9 +74,9 @@ pub(crate) fn check_removal(records: &WorkloadRecords, node: NodeId, name: &Name
                 code::NODE_VOTES,
                 format!("{name} votes on which node runs the workload {workload}"),
                 format!(
-                    "If its host was reinstalled, let it return: postroad node re-enroll {name}. Otherwise a relay that \
-                     does not vote yet must take over; if there is none: postroad node role NAME relay --advertise \
-                     HOST:9443. Then drain this one: postroad relay drain {name}"
+                    "If its host was reinstalled, re-enroll it: postroad node re-enroll {name}. Otherwise, a relay \
+                     that is not yet a voter must take over. If there is none, add one: postroad node role NAME relay \
+                     --advertise HOST:9443. Then drain this relay: postroad relay drain {name}"
                 ),
             ));
         }
@@ -89,8 +89,8 @@ fn take_off(workload: &Name, record: &WorkloadRecord, name: &Name) -> String {
     let others = record.spec.on.len() - 1;
     if others == 0 && (record.has_data() || record.ownership.is_some()) {
         return format!(
-            "Name another node, and then move its data there: postroad workload set {workload} --on NODE, postroad \
-             workload move {workload} NODE"
+            "Add another node, then move the data there: postroad workload set {workload} --on NODE, postroad workload \
+             move {workload} NODE"
         );
     }
     if others == 0 {
@@ -98,5 +98,5 @@ fn take_off(workload: &Name, record: &WorkloadRecord, name: &Name) -> String {
     }
     let replicas =
         if record.spec.policy.replicas as usize > others { format!(" --replicas {others}") } else { String::new() };
-    format!("Take it off first: postroad workload set {workload} --off {name}{replicas}")
+    format!("Remove the node from the workload first: postroad workload set {workload} --off {name}{replicas}")
 }

@@ -43,16 +43,19 @@ pub(super) fn check_room(records: &WorkloadRecords, name: &Name, spec: &Workload
     if own >= HISTORY_MAX {
         return Err(Refusal::new(
             code::TOO_MANY,
-            format!("the replicas of {name} run {own} different revisions, and there is no room for another"),
-            format!("Wait until its rollout has ended, or end it: postroad workload rollback {name}"),
+            format!(
+                "cannot add a revision to {name}: its replicas already run {own} different revisions, which is the \
+                 limit"
+            ),
+            format!("Wait for the rollout to finish, or roll it back: postroad workload rollback {name}"),
         ));
     }
     let needed = records.workloads.values().map(needed_bytes).sum::<usize>() + template_bytes(&Template::of(spec));
     if needed > HISTORY_BYTES_OF_ALL_MAX {
         return Err(Refusal::new(
             code::TOO_MANY,
-            format!("the revisions in use would take {needed} bytes, and the limit is {HISTORY_BYTES_OF_ALL_MAX}"),
-            "Wait until other rollouts have ended, or remove what is not needed: postroad workload list",
+            format!("the revisions in use would take {needed} bytes, but the limit is {HISTORY_BYTES_OF_ALL_MAX}"),
+            "Wait for other rollouts to finish, or remove unused workloads: postroad workload list",
         ));
     }
     Ok(())
@@ -132,17 +135,17 @@ fn rollout_bytes(rollout: &Rollout) -> usize {
 pub(super) fn check(name: &Name, record: &WorkloadRecord) -> Result<(), String> {
     let history = &record.history;
     if history.revisions.is_empty() {
-        return holds(history.rollouts.is_empty(), || format!("{name} has a rollout and no revision"));
+        return holds(history.rollouts.is_empty(), || format!("{name} has a rollout but no revision"));
     }
     let is_bounded = history.revisions.len().max(history.rollouts.len()) <= HISTORY_MAX;
     holds(is_bounded, || format!("the history of {name} is too long"))?;
     let is_kept = record.revisions_in_use().all(|number| history.revision(number).is_some());
-    holds(is_kept, || format!("{name} has forgotten a revision that is in use"))?;
+    holds(is_kept, || format!("the history of {name} is missing a revision that is in use"))?;
     let is_current =
         history.revision(history.current).is_some_and(|revision| revision.template == Template::of(&record.spec));
-    holds(is_current, || format!("the specification of {name} is not its current revision"))?;
+    holds(is_current, || format!("the specification of {name} does not match its current revision"))?;
     let ended = history.rollouts.iter().rev().skip(1).all(|rollout| !rollout.state.is_under_way());
-    holds(ended, || format!("{name} has two rollouts at a time"))?;
+    holds(ended, || format!("{name} has two concurrent rollouts"))?;
     let attempts = history.rollouts.iter().map(|rollout| rollout.failures.len().max(rollout.rollback_failures.len()));
     holds(attempts.max().unwrap_or(0) <= ROLLOUT_ATTEMPTS_MAX, || format!("{name} has too many failed attempts"))
 }

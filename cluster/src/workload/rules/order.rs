@@ -73,14 +73,16 @@ pub(crate) fn apply(
             return Err(Refusal::new(
                 code::AVAILABILITY_DISABLE_IN_PROGRESS,
                 format!("the workload {name} is switching between running with and without a lease"),
-                format!("Wait until that is done, then try again: postroad workload show {name}"),
+                format!("Wait for the switch to finish, then try again: postroad workload show {name}"),
             ));
         }
         ReplicaOrder::MoveTo(_) if !known.spec.policy.mode().can_be_moved() => {
             return Err(Refusal::new(
                 code::AVAILABILITY_SEVERAL_COPIES,
-                format!("the workload {name} has several replicas, and this command is for a single replica"),
-                format!("Say which nodes run them, the preferred one first: postroad workload set {name} --on NODE"),
+                format!("workload {name} has multiple replicas, but this command supports only a single replica"),
+                format!(
+                    "List the nodes that should run them, preferred node first: postroad workload set {name} --on NODE"
+                ),
             ));
         }
         ReplicaOrder::MoveTo(node) if records.drained.contains(&node) => return Err(drained(node, cluster)),
@@ -113,7 +115,7 @@ pub(crate) fn apply(
             return Err(Refusal::new(
                 code::WORKLOAD_INVALID,
                 format!("the workload {name} has no reload signal"),
-                format!("Name the signal that its program expects: postroad workload set {name} --reload-signal HUP"),
+                format!("Set the signal that its program expects: postroad workload set {name} --reload-signal HUP"),
             ));
         }
         ReplicaOrder::Reload => {

@@ -27,11 +27,11 @@ pub(super) fn invalid<T>(found: String, hint: impl Into<String>) -> Result<T, Re
 pub(super) fn check_at_rest(name: &Name, known: &WorkloadRecord) -> Result<(), Refusal> {
     let Some(Adoption { original, state, .. }) = known.adoption_under_way() else { return Ok(()) };
     let (code, what) = if state.is_ending() {
-        (code::AVAILABILITY_DISABLE_IN_PROGRESS, format!("is giving {} back", original.name))
+        (code::AVAILABILITY_DISABLE_IN_PROGRESS, format!("is giving back {}", original.name))
     } else {
-        (code::AVAILABILITY_ADOPTION_IN_PROGRESS, format!("has not taken {} over yet", original.name))
+        (code::AVAILABILITY_ADOPTION_IN_PROGRESS, format!("has not taken over {} yet", original.name))
     };
-    let hint = format!("See what it waits for: postroad workload show {name}");
+    let hint = format!("See what it is waiting for: postroad workload show {name}");
     Err(Refusal::new(code, format!("the workload {name} {what}"), hint))
 }
 
@@ -41,7 +41,7 @@ pub(super) fn drained(node: NodeId, cluster: &dyn ClusterInfo) -> Refusal {
     Refusal::new(
         code::AVAILABILITY_NODE_DRAINED,
         format!("{node} is drained"),
-        format!("Let it run workloads again: postroad node resume {node}"),
+        format!("Allow it to run workloads again: postroad node resume {node}"),
     )
 }
 
@@ -49,7 +49,7 @@ pub(super) fn not_listed(name: &Name, node: NodeId, cluster: &dyn ClusterInfo) -
     let node = name_of(node, cluster);
     Refusal::new(
         code::AVAILABILITY_NODE_NOT_LISTED,
-        format!("the workload {name} may not run on {node}"),
+        format!("workload {name} is not allowed to run on {node}"),
         format!("Allow that node: postroad workload set {name} --on {node}"),
     )
 }

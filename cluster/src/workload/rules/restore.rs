@@ -24,7 +24,8 @@ pub(super) fn in_progress(name: &Name) -> Refusal {
         code::DATA_CHANGE_IN_PROGRESS,
         format!("the workload {name} is being restored"),
         format!(
-            "See how far that is: postroad workload data {name}; or give it up: postroad workload restore {name} --cancel"
+            "Check its progress: postroad workload data {name}. To cancel it: postroad workload restore {name} \
+             --cancel"
         ),
     )
 }
@@ -73,32 +74,34 @@ pub(super) fn start(
 }
 
 fn without_host(name: &Name, known: &WorkloadRecord) -> Refusal {
-    let look = format!("See what it waits for: postroad workload data {name}");
+    let look = format!("See what it is waiting for: postroad workload data {name}");
     match known.ownership.as_deref() {
         _ if !known.has_data() && known.needs_backups() => Refusal::new(
             code::DATA_OWNER_UNCERTAIN,
-            format!("no node that may run {name} has been chosen to load its images yet"),
-            format!("See which nodes could: postroad workload explain {name}"),
+            format!("no node has been chosen to load the images of {name} yet"),
+            format!("See which nodes are eligible: postroad workload explain {name}"),
         ),
         _ if !known.has_data() => Refusal::new(
             code::DATA_NO_COPY,
             format!("the workload {name} has no data"),
             format!("See which of its mounts and directories count as data: postroad workload show {name}"),
         ),
-        Some(ownership) if ownership.change.is_some() => {
-            Refusal::new(code::DATA_CHANGE_IN_PROGRESS, format!("the data of {name} is passing to another node"), look)
-        }
+        Some(ownership) if ownership.change.is_some() => Refusal::new(
+            code::DATA_CHANGE_IN_PROGRESS,
+            format!("the data of {name} is being transferred to another node"),
+            look,
+        ),
         Some(ownership) if ownership.is_doubted => Refusal::new(
             code::DATA_OWNER_UNCERTAIN,
-            format!("the cluster was restored, and the hosts have not shown yet who owns the data of {name}"),
+            format!("the cluster was restored and has not yet determined which node owns the data of {name}"),
             look,
         ),
         _ => Refusal::new(
             code::DATA_OWNER_UNCERTAIN,
             format!("the node that had the data of {name} was removed from the cluster"),
             format!(
-                "Go on from a copy first: postroad workload promote {name}. If there is none, remove the workload and \
-                 add it again under its name, which keeps its backups"
+                "Promote a copy first: postroad workload promote {name}. If there is no copy, remove the workload and \
+                 add it again under the same name, which keeps its backups"
             ),
         ),
     }
@@ -115,8 +118,8 @@ pub(super) fn check_order(
         RestoreSource::Backup { snapshot } => is_snapshot_id(snapshot),
     };
     if !exists {
-        let hint = format!("List the moments that exist: postroad workload restore {name}");
-        return Err(Refusal::new(code::DATA_NO_COPY, format!("that moment of {name} cannot be restored"), hint));
+        let hint = format!("List the restore points: postroad workload restore {name}");
+        return Err(Refusal::new(code::DATA_NO_COPY, format!("that restore point of {name} is not available"), hint));
     }
     let Some(directory) = &order.directory else { return Ok(()) };
     // Older backups may contain volumes that have since been removed from the workload.
@@ -126,8 +129,8 @@ pub(super) fn check_order(
     if !may_have_files {
         return Err(Refusal::new(
             code::DATA_NO_COPY,
-            format!("the workload {name} has no data to write into a directory; its backups have only images"),
-            format!("Load those on its hosts: postroad workload restore {name} --at latest"),
+            format!("workload {name} has no data to restore into a directory, because its backups contain only images"),
+            format!("Load the images on its hosts: postroad workload restore {name} --at latest"),
         ));
     }
     let is_path = directory.starts_with('/')
@@ -139,7 +142,7 @@ pub(super) fn check_order(
         return Err(Refusal::new(
             code::DATA_IN_THE_WAY,
             format!("the files of {name} cannot be written to {:?}", cleaned(directory, 100)),
-            "Give the absolute path of a new directory outside the workload's data: --to /srv/restored",
+            "Use the absolute path of a new directory outside the workload's data: --to /srv/restored",
         ));
     }
     Ok(())
@@ -154,7 +157,7 @@ pub(super) fn release(
         return Err(in_progress(name));
     }
     if copies.len() > RELEASED_MAX {
-        let found = format!("at most {RELEASED_MAX} copies can be released at once");
+        let found = format!("at most {RELEASED_MAX} copies can be released at a time");
         return Err(Refusal::new(code::TOO_MANY, found, "Release them in several commands"));
     }
     if copies.is_empty() || copies == known.restores.released {

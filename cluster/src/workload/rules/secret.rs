@@ -44,7 +44,7 @@ pub(crate) fn apply(
         }
         SecretAction::Reapply { name, version } => {
             if records.secrets.newest(&name)?.0 != version {
-                let found = format!("the secret {name} was changed meanwhile");
+                let found = format!("secret {name} was changed concurrently");
                 return Err(Refusal::new(code::VERSION_CHANGED, found, "Run the command again"));
             }
             let updated = roll_out(&mut changed, entry, &name, cluster)?;
@@ -81,7 +81,7 @@ fn roll_out(
         }
         let pinned = records.secrets.pin(&mut spec.program.secrets);
         pinned.and_then(|()| revise(records, entry, &workload, spec, cluster)).map_err(|mut refusal| {
-            refusal.message = format!("the workload {workload} cannot get the value: {}", refusal.message);
+            refusal.message = format!("workload {workload} cannot use this value: {}", refusal.message);
             refusal
         })?;
         updated.push(workload.to_string());
@@ -95,7 +95,7 @@ fn check_unused(records: &WorkloadRecords, name: &Name) -> Result<(), Refusal> {
     let users: Vec<(&Name, &WorkloadRecord)> = users.collect();
     let Some((first, record)) = users.first() else { return Ok(()) };
     let hint = if record.spec.program.secrets.iter().any(|used| used.name == *name) {
-        format!("Take it from each workload first: postroad workload set {first} --no-secret {name}")
+        format!("Remove it from each workload first: postroad workload set {first} --no-secret {name}")
     } else {
         format!("Wait until no replica needs the earlier revision: postroad workload wait {first}")
     };
@@ -202,8 +202,8 @@ fn check_bounds(records: &WorkloadRecords) -> Result<(), Refusal> {
         if found > limit {
             return Err(Refusal::new(
                 code::TOO_MANY,
-                format!("the cluster would have {found} {what}, and the limit is {limit}"),
-                "Remove what is not needed: postroad secret list",
+                format!("the cluster would have {found} {what}, but the limit is {limit}"),
+                "Remove unused secrets: postroad secret list",
             ));
         }
     }
@@ -215,9 +215,9 @@ pub(super) fn check(records: &WorkloadRecords) -> Result<(), String> {
     check_bounds(records).map_err(|refusal| refusal.to_string())?;
     for (name, record) in &records.workloads {
         let is_kept = in_use(record).all(|used| records.secrets.of(used).is_some());
-        holds(is_kept, || format!("{name} uses a version of a secret that is not kept"))?;
+        holds(is_kept, || format!("{name} uses a secret version that is no longer stored"))?;
         let is_defined = definitions_in_use(record).all(|at| records.definitions.contains_key(&at));
-        holds(is_defined, || format!("{name} uses a definition that is not kept"))?;
+        holds(is_defined, || format!("{name} uses a definition that is no longer stored"))?;
     }
     Ok(())
 }

@@ -62,17 +62,17 @@ pub(super) fn check(name: &Name, spec: &WorkloadSpec, cluster: &dyn ClusterInfo)
     if spec.on.len() > nodes_max || distinct.len() < spec.on.len() {
         return Err(Refusal::new(
             code::WORKLOAD_INVALID,
-            format!("{name} lists {} nodes; it may list at most {nodes_max}, each only once", spec.on.len()),
-            "Name fewer nodes, or allow every node that runs workloads: --on any",
+            format!("{name} lists {} nodes, but may list at most {nodes_max}, without duplicates", spec.on.len()),
+            "List fewer nodes, or allow every node that runs workloads: --on any",
         ));
     }
     spec.policy.check(spec.on.len())?;
     if spec.is_unordered && spec.policy.failback_delay_seconds.is_some() {
-        let found = format!("failback needs a preferred node, and the nodes of {name} are unordered");
+        let found = format!("failback needs a preferred node, but the nodes of {name} are unordered");
         return Err(Refusal::new(
             code::WORKLOAD_INVALID,
             found,
-            "Do without one of the two: --unordered off, or --failback=",
+            "Turn off one of the two: --unordered off, or --failback=",
         ));
     }
     check_traffic(spec, cluster)?;
@@ -93,15 +93,19 @@ pub(super) fn check(name: &Name, spec: &WorkloadSpec, cluster: &dyn ClusterInfo)
         }
     }
     if let Some(seconds) = spec.prove_after_seconds.filter(|seconds| *seconds > PROVE_AFTER_SECONDS_MAX) {
-        let hint = format!("Choose at most {PROVE_AFTER_SECONDS_MAX} seconds: --prove-after 120");
-        return Err(Refusal::new(code::WORKLOAD_INVALID, format!("{name} cannot wait {seconds} s for a proof"), hint));
+        let hint = format!("Use at most {PROVE_AFTER_SECONDS_MAX} seconds: --prove-after 120");
+        return Err(Refusal::new(
+            code::WORKLOAD_INVALID,
+            format!("a trial period of {seconds} s is too long for {name}"),
+            hint,
+        ));
     }
     if let Some(seconds) = spec.stop_timeout_seconds.filter(|seconds| !(1..=STOP_TIMEOUT_SECONDS_MAX).contains(seconds))
     {
-        let hint = format!("Choose from 1 to {STOP_TIMEOUT_SECONDS_MAX} seconds: --stop-timeout 60");
+        let hint = format!("Use a value from 1 to {STOP_TIMEOUT_SECONDS_MAX} seconds: --stop-timeout 60");
         return Err(Refusal::new(
             code::WORKLOAD_INVALID,
-            format!("{name} cannot have a stop timeout of {seconds} s"),
+            format!("{seconds} s is not a valid stop timeout for {name}"),
             hint,
         ));
     }
@@ -118,13 +122,14 @@ pub(super) fn check(name: &Name, spec: &WorkloadSpec, cluster: &dyn ClusterInfo)
 
 fn check_traffic(spec: &WorkloadSpec, cluster: &dyn ClusterInfo) -> Result<(), Refusal> {
     if spec.request_buffer_bytes.is_some_and(|bytes| bytes > REQUEST_BUFFER_BYTES_MAX) {
-        let hint = format!("Choose at most this: --request-buffer {}G", REQUEST_BUFFER_BYTES_MAX >> 30);
+        let hint = format!("Use at most: --request-buffer {}G", REQUEST_BUFFER_BYTES_MAX >> 30);
         return Err(Refusal::new(code::WORKLOAD_INVALID, "the request buffer is too large", hint));
     }
     if spec.policy.mode().needs_lease() && spec.policy.drain_seconds != Policy::STRICT.drain_seconds {
         // Older control nodes reject this entry with the same code.
         cluster.check_level(Level(3)).map_err(|refusal| {
-            let found = format!("a single replica in strict mode has no drain of its own yet; {}", refusal.message);
+            let found =
+                format!("--drain is not yet available for a single replica in strict mode; {}", refusal.message);
             Refusal::new(code::WORKLOAD_INVALID, found, refusal.hint)
         })?;
     }
@@ -137,7 +142,7 @@ fn check_level_1(found: usize, limit: usize, what: &str, cluster: &dyn ClusterIn
         return Ok(());
     }
     cluster.check_level(Level(2)).map_err(|mut refusal| {
-        refusal.message = format!("{found} {what} are more than {limit}; {}", refusal.message);
+        refusal.message = format!("{found} {what} exceed the current limit of {limit}; {}", refusal.message);
         refusal
     })
 }
@@ -145,14 +150,14 @@ fn check_level_1(found: usize, limit: usize, what: &str, cluster: &dyn ClusterIn
 fn check_health(name: &Name, spec: &WorkloadSpec, cluster: &dyn ClusterInfo) -> Result<(), Refusal> {
     let Some(text) = &spec.health else { return Ok(()) };
     if spec.port.is_none() {
-        let hint = "Say on which port the program accepts connections: --port PORT";
-        return Err(Refusal::new(code::WORKLOAD_INVALID, format!("{name} has a health check and no port"), hint));
+        let hint = "Specify the port that the program listens on: --port PORT";
+        return Err(Refusal::new(code::WORKLOAD_INVALID, format!("{name} has a health check but no port"), hint));
     }
     let (origin, path) = http_probe::split(text);
     if !path.starts_with('/') || text.len() > HEALTH_PATH_BYTES_MAX || !path.bytes().all(|byte| byte.is_ascii_graphic())
     {
         let hint = format!(
-            "Give a path or a URL, with no spaces and {HEALTH_PATH_BYTES_MAX} characters at most: --health /healthz"
+            "Use a path or URL of at most {HEALTH_PATH_BYTES_MAX} characters, without spaces: --health /healthz"
         );
         return Err(Refusal::new(
             code::WORKLOAD_INVALID,
@@ -167,8 +172,8 @@ fn parse_consumers(name: &Name, spec: &WorkloadSpec, cluster: &dyn ClusterInfo) 
     let invalid = |what: String, hint: String| Err(Refusal::new(code::WORKLOAD_INVALID, what, hint));
     if spec.consumers.len() > CONSUMERS_MAX {
         return invalid(
-            format!("{name} has {} nodes that connect to it, and the limit is {CONSUMERS_MAX}", spec.consumers.len()),
-            "Let programs on other hosts connect to one of these nodes".to_owned(),
+            format!("{name} has listeners on {} nodes, but the limit is {CONSUMERS_MAX}", spec.consumers.len()),
+            "Have programs on other hosts connect through one of these nodes".to_owned(),
         );
     }
     let mut ingresses = Vec::new();
@@ -178,16 +183,16 @@ fn parse_consumers(name: &Name, spec: &WorkloadSpec, cluster: &dyn ClusterInfo) 
         let consumer = name_of(*node, cluster);
         let Some(port) = spec.port else {
             return invalid(
-                format!("{consumer} is to connect to {name}, which has no port"),
-                "Say on which port the program accepts connections: --port PORT".to_owned(),
+                format!("{consumer} cannot forward connections to {name}, because the workload has no port"),
+                "Specify the port that the program listens on: --port PORT".to_owned(),
             );
         };
         // Any node may run the workload later, and the program could then not listen on its port.
         if let Some(address) = ingress.port().filter(|address| Some(address.port()) == spec.host_port()) {
             let other = SocketAddr::new(address.ip(), port.checked_add(1).unwrap_or(1_024));
             return invalid(
-                format!("{consumer} would take the port {port}, on which {name} itself has to listen if it runs there"),
-                format!("Choose another: --from {}", shell_word(format!("{consumer}={other}"))),
+                format!("{consumer} cannot listen on port {port}, because {name} needs that port if it runs there"),
+                format!("Use a different port: --from {}", shell_word(format!("{consumer}={other}"))),
             );
         }
         ingresses.push((*node, ingress));
@@ -237,25 +242,21 @@ fn check_conflicts(
     let sum = |of: fn(&WorkloadSpec) -> usize| of(spec) + others().map(|(_, known)| of(known)).sum::<usize>();
     for (found, limit, what) in [
         (sum(placed), REPLICAS_OF_ALL_MAX as usize, "replicas without a lease"),
-        (sum(reached), REPLICAS_REACHED_MAX as usize, "replicas without a lease that other nodes reach by --from"),
+        (sum(reached), REPLICAS_REACHED_MAX as usize, "replicas without a lease that are reached through --from"),
         (sum(written), SPEC_BYTES_OF_ALL_MAX, "bytes of commands and variables"),
-        (
-            sum(|spec| spec.policy.mode().needs_lease().into()),
-            LEASED_MAX,
-            "leases, one for each workload in strict mode",
-        ),
+        (sum(|spec| spec.policy.mode().needs_lease().into()), LEASED_MAX, "leases (one per workload in strict mode)"),
         // Level 1 has no such rule, and its entries must keep their original result.
         (if is_past_level_1 { sum(named) } else { 0 }, ADDRESS_BYTES_OF_ALL_MAX, "bytes of addresses"),
     ] {
         if found > limit {
             return Err(Refusal::new(
                 code::TOO_MANY,
-                format!("all workloads together would have {found} {what}, and the limit is {limit}"),
-                "Ask for fewer, or remove what is not needed: postroad workload list",
+                format!("the cluster's workloads would have {found} {what} in total, but the limit is {limit}"),
+                "Request fewer, or remove unused workloads: postroad workload list",
             ));
         }
     }
-    check_level_1(sum(placed), level_1::REPLICAS_OF_ALL_MAX as usize, "replicas of all workloads", cluster)
+    check_level_1(sum(placed), level_1::REPLICAS_OF_ALL_MAX as usize, "replicas across all workloads", cluster)
 }
 
 /// How many replicas the leader places for a workload; 0 if its mode needs a lease.
@@ -278,8 +279,8 @@ fn check_port(one: &WorkloadSpec, name: &Name, other: &WorkloadSpec) -> Result<(
     if meets && other.host_port() == Some(port) || other.consumers.iter().any(is_listener) {
         return Err(Refusal::new(
             code::LISTEN_TAKEN,
-            format!("the workload {name} has the port {port} too, and may run or be reached on the same node"),
-            "Choose another port, or nodes that the other one does not use",
+            format!("workload {name} also uses port {port}, and may run or have a listener on the same node"),
+            "Use a different port, or nodes that the other workload does not use",
         ));
     }
     Ok(())
@@ -290,8 +291,8 @@ fn check_program(name: &Name, program: &ProgramSpec) -> Result<(), Refusal> {
     let has_absolute_path = program.command.first().is_some_and(|path| path.starts_with('/'));
     if !program.workload_kind().needs_engine() && !has_absolute_path {
         return invalid(
-            format!("the command of {name} does not begin with the absolute path of a program"),
-            "Write it as --run '/usr/bin/python3 /srv/api.py'; for shell syntax: --run \"/bin/sh -c '…'\"",
+            format!("the command of {name} must start with the absolute path of a program"),
+            "For example: --run '/usr/bin/python3 /srv/api.py'. For shell syntax: --run \"/bin/sh -c '…'\"",
         );
     }
     for (found, limit, what) in [
@@ -300,14 +301,14 @@ fn check_program(name: &Name, program: &ProgramSpec) -> Result<(), Refusal> {
         (program.bytes(), SPEC_BYTES_MAX, "bytes of command and variables"),
     ] {
         if found > limit {
-            let found = format!("{name} has {found} {what}, and the limit is {limit}");
-            return invalid(found, "Put the rest into a file on the nodes");
+            let found = format!("{name} has {found} {what}, but the limit is {limit}");
+            return invalid(found, "Move the rest into a file on the nodes");
         }
     }
     if program.texts().any(|text| text.contains('\0')) {
         return invalid(
-            format!("the command or environment of {name} has a zero byte"),
-            "Remove the zero byte: it cannot be passed to a program",
+            format!("the command or environment of {name} contains a NUL byte"),
+            "Remove the NUL byte, which cannot be passed to a program",
         );
     }
     if let Some(key) = program.environment.keys().find(|key| key.is_empty() || key.contains('=')) {
@@ -319,7 +320,7 @@ fn check_program(name: &Name, program: &ProgramSpec) -> Result<(), Refusal> {
         || limits.tasks == Some(0)
     {
         return invalid(
-            format!("{name} could not run within its limits"),
+            format!("the resource limits of {name} are too low for it to run"),
             "A size without a unit is in bytes. Raise the limits, for example --memory 512M --cpu 50",
         );
     }

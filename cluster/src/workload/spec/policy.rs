@@ -119,47 +119,47 @@ impl Policy {
         let invalid = |found: String, hint: String| Err(Refusal::new(code::WORKLOAD_INVALID, found, hint));
         if !(1..=REPLICAS_MAX).contains(&self.replicas) {
             return invalid(
-                format!("{} replicas were asked for", self.replicas),
-                format!("Choose from 1 to {REPLICAS_MAX}: --replicas 3"),
+                format!("{} is not a valid number of replicas", self.replicas),
+                format!("Use a value from 1 to {REPLICAS_MAX}: --replicas 3"),
             );
         }
         if nodes > 0 && self.replicas as usize > nodes {
             return invalid(
-                format!("{} replicas do not fit on {nodes} nodes, which run one each", self.replicas),
-                "Name more nodes, or let any run it: --on any".to_owned(),
+                format!("{} replicas do not fit on {nodes} nodes, because each node runs only one", self.replicas),
+                "List more nodes, or allow any node: --on any".to_owned(),
             );
         }
         self.check_mode()?;
         if self.max_surge > self.replicas {
             let found = format!("a surge of {} is too large for {} replicas", self.max_surge, self.replicas);
-            return invalid(found, "Choose from 0 to the number of replicas: --surge 1".to_owned());
+            return invalid(found, "Use a value from 0 to the number of replicas: --surge 1".to_owned());
         }
         if !(REPLACE_AFTER_SECONDS..=REPLACE_AFTER_SECONDS_MAX).contains(&self.replace_after_seconds) {
             return invalid(
-                format!("a replica cannot be replaced after {} s", self.replace_after_seconds),
+                format!("{} s is not a valid replacement delay", self.replace_after_seconds),
                 format!(
-                    "Choose from {REPLACE_AFTER_SECONDS} to {REPLACE_AFTER_SECONDS_MAX} seconds: no node counts \
-                     as lost any sooner"
+                    "Use a value from {REPLACE_AFTER_SECONDS} to {REPLACE_AFTER_SECONDS_MAX} seconds. A node is never \
+                     considered lost sooner than that"
                 ),
             );
         }
         if self.drain_seconds > DRAIN_SECONDS_MAX {
             let found = format!("a drain of {} s is too long", self.drain_seconds);
-            return invalid(found, format!("Choose at most {DRAIN_SECONDS_MAX} seconds"));
+            return invalid(found, format!("Use at most {DRAIN_SECONDS_MAX} seconds"));
         }
         if !(1..=self.replicas).contains(&self.max_unavailable) {
             return invalid(
-                format!("{} of {} replicas cannot be out of service at once", self.max_unavailable, self.replicas),
-                "Choose from 1 to the number of replicas: --max-unavailable 1".to_owned(),
+                format!("--max-unavailable {} is not valid for {} replicas", self.max_unavailable, self.replicas),
+                "Use a value from 1 to the number of replicas: --max-unavailable 1".to_owned(),
             );
         }
         match self.failback_delay_seconds {
             Some(_) if nodes < 2 => invalid(
-                "failback needs a preferred node, and this workload has none".to_owned(),
-                "Name the nodes, the preferred one first: --on NODE --on NODE".to_owned(),
+                "failback needs a preferred node, but this workload has none".to_owned(),
+                "List the nodes, preferred node first: --on NODE --on NODE".to_owned(),
             ),
             Some(delay) if delay > FAILBACK_SECONDS_MAX => {
-                let hint = format!("Choose at most {FAILBACK_SECONDS_MAX} seconds");
+                let hint = format!("Use at most {FAILBACK_SECONDS_MAX} seconds");
                 invalid(format!("a failback delay of {delay} s is too long"), hint)
             }
             _ => Ok(()),
@@ -174,16 +174,16 @@ impl Policy {
         let strict = Self { failback_delay_seconds, drain_seconds, ..Self::STRICT };
         let (found, hint) = match self.mode() {
             Mode::Strict if *self != strict => (
-                "a single replica in strict mode has no replacement delay or rolling change",
-                "Use --failover to set how soon it moves. The other options need several replicas (--replicas 3), \
-                 or a replica that may overlap with its successor (--mode available)",
+                "a single replica in strict mode does not support a replacement delay or rolling update options",
+                "Use --failover to set how quickly it fails over. The other options require multiple replicas \
+                 (--replicas 3), or a replica that may overlap with its successor (--mode available)",
             ),
             Mode::Available if self.replicas > 1 => (
                 AVAILABLE_IS_SINGLE,
-                "For several replicas, set how many extra ones a change may start: --mode strict --surge 1",
+                "For multiple replicas, set how many extra replicas a change may start: --mode strict --surge 1",
             ),
             Mode::Available if self.max_surge > 0 => {
-                (AVAILABLE_IS_SINGLE, "Leave --surge out: this mode implies a surge of 1")
+                (AVAILABLE_IS_SINGLE, "Remove --surge, because this mode implies a surge of 1")
             }
             Mode::Strict | Mode::Available | Mode::Replicated => return Ok(()),
         };

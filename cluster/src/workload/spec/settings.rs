@@ -57,15 +57,18 @@ impl ProcessSettings {
         for (what, account) in [("user", &self.user), ("group", &self.group)] {
             if let Some(account) = account.as_deref().filter(|account| !is_account(account)) {
                 return invalid(
-                    format!("{} is not the name or number of a {what}", quoted_start(account)),
-                    format!("Give one name or number, without spaces or colons: --{what} www-data"),
+                    format!("{} is not a valid {what} name or ID", quoted_start(account)),
+                    format!("Use a single name or numeric ID, without spaces or colons: --{what} www-data"),
                 );
             }
         }
         if let Some(path) = self.workdir.as_deref().filter(|path| *path != HOME && !is_path(path)) {
             return invalid(
                 format!("the working directory {} is not an absolute path", quoted_start(path)),
-                format!("Give its path on the hosts, in {SETTING_PATH_BYTES_MAX} bytes at most: --workdir /srv/api"),
+                format!(
+                    "Use its absolute path on the hosts, at most {SETTING_PATH_BYTES_MAX} bytes long: --workdir \
+                     /srv/api"
+                ),
             );
         }
         if let Some(path) =
@@ -74,7 +77,8 @@ impl ProcessSettings {
             return invalid(
                 format!("the environment file {} is not an absolute path", quoted_start(path)),
                 format!(
-                    "Give its path on the hosts, in {SETTING_PATH_BYTES_MAX} bytes at most: --env-file /etc/api.env"
+                    "Use its absolute path on the hosts, at most {SETTING_PATH_BYTES_MAX} bytes long: --env-file \
+                     /etc/api.env"
                 ),
             );
         }
@@ -82,7 +86,7 @@ impl ProcessSettings {
         if self.reload_signal == Some(stop) {
             return invalid(
                 format!("{stop} cannot be both the stop signal and the reload signal"),
-                "Name the signal on which the program reloads, for example --reload-signal HUP".to_owned(),
+                "Specify the signal that makes the program reload, for example --reload-signal HUP".to_owned(),
             );
         }
         Ok(())
@@ -162,7 +166,7 @@ impl FromStr for ProcessSignal {
         Self::ALL.into_iter().find(|signal| signal.as_str() == name).ok_or_else(|| {
             Refusal::new(
                 code::WORKLOAD_INVALID,
-                format!("{} is not a signal on which a program stops or reloads", quoted_start(text)),
+                format!("{} is not a supported stop or reload signal", quoted_start(text)),
                 "Choose TERM, INT, QUIT, HUP, USR1, USR2 or WINCH",
             )
         })

@@ -63,7 +63,7 @@ impl Situation<'_> {
             && record.term > ownership.term
         {
             let reason = format!(
-                "this host has recorded term {}, and the cluster knows only term {}",
+                "this host has recorded ownership term {}, but the cluster is only at term {}",
                 record.term, ownership.term
             );
             return Duty::Blocked { kind: TroubleKind::Superseded, reason };
@@ -114,7 +114,7 @@ impl Situation<'_> {
         let ownership = &self.view.ownership;
         let since = ownership.since;
         if ownership.is_recorded {
-            let reason = "this host has no record that it owns the data, so its disk was lost or replaced";
+            let reason = "this host's ownership record is missing, so its disk was lost or replaced";
             return Duty::blocked(TroubleKind::Lost, reason);
         }
         if let Origin::Moved(copy) | Origin::Promoted(copy) | Origin::PromotedIncomplete(copy) = ownership.origin {
@@ -125,7 +125,7 @@ impl Situation<'_> {
         let knows_another_owner = record.is_some_and(|record| !record.is_owner());
         let is_chosen = ownership.outcome.as_ref().is_some_and(|outcome| outcome.failure.is_none());
         if knows_another_owner && !is_chosen {
-            return Duty::blocked(TroubleKind::Superseded, "this host has recorded that another node owns the data");
+            return Duty::blocked(TroubleKind::Superseded, "this host's record shows that another node owns the data");
         }
         Duty::Run(Job::CreateOwnerRecord { since })
     }
@@ -168,7 +168,7 @@ impl Situation<'_> {
 
     fn duty_of_standby(&self, record: Option<&Recorded>) -> Duty {
         if record.is_some_and(|record| record.role == DataRole::Replaced) {
-            let reason = "this host has the files of a former owner, which stay until they are discarded";
+            let reason = "this host still has a former owner's files, which are kept until you discard them";
             return Duty::blocked(TroubleKind::Occupied, reason);
         }
         let term = self.view.ownership.term;

@@ -138,7 +138,7 @@ impl Schedule {
             ChangeStep::Stopping => {
                 let has_sent_rest = recorded.is_some_and(|copy| copy.report.ends_move == for_move);
                 if !has_sent_rest {
-                    let reason = "the copy was broken off before the replica had stopped".to_owned();
+                    let reason = "the copy was interrupted before the replica stopped".to_owned();
                     tries.trouble = Some(DataTrouble { kind: TroubleKind::Failed, reason, of_move: for_move });
                 }
                 None

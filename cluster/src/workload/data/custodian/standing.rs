@@ -17,7 +17,7 @@ use crate::{
 
 /// The reason that nothing starts on a host that has no view of the data and is not the owner according to its record.
 const NOT_THE_OWNER: &str =
-    "this host has a standby's copy or a former owner's data, and the cluster knows of no other owner";
+    "this host has only a standby copy or a former owner's data, and the cluster has no record of another owner";
 
 /// The status that the custodian publishes to the rest of its node.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -90,7 +90,7 @@ impl Standing {
         passes_check: bool,
     ) -> Option<&'static str> {
         if !self.has_read_record {
-            return Some("this host has not read its record of the workload's data yet");
+            return Some("this host has not loaded its record of the workload's data yet");
         }
         let Some(view) = view else {
             return if self.knows_another_owner(added) { Some(NOT_THE_OWNER) } else { None };
@@ -102,10 +102,10 @@ impl Standing {
             return Some("another node owns the workload's data");
         }
         if ownership.is_doubted {
-            return Some("the cluster was restored, and does not know yet which node owns the workload's data");
+            return Some("the cluster was restored and has not yet determined which node owns the workload's data");
         }
         if ownership.change.is_some_and(|change| change.step != ChangeStep::Copying) {
-            return Some("the workload's data is passing to another node");
+            return Some("the workload's data is being transferred to another node");
         }
         if crate::mutation::forgets_lost_data() && ownership.is_recorded {
             return None;

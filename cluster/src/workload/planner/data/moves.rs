@@ -131,20 +131,20 @@ pub(in crate::workload::planner) fn drain_obstacle(
         return None;
     }
     if ownership.is_doubted {
-        return Some("the hosts have not shown yet who owns the data after the restore".to_owned());
+        return Some("the cluster was restored and has not yet determined which node owns the data".to_owned());
     }
     if !owned.is_owner_sound() {
         let owner = name_of(ownership.owner);
         return Some(format!(
-            "{owner} does not answer or has lost the data; go on from a copy: postroad workload promote {name}"
+            "{owner} is unreachable or has lost the data; to continue from a copy: postroad workload promote {name}"
         ));
     }
     if owned.successor().is_none() {
         return Some(format!(
-            "no other listed node can take the data; name one: postroad workload set {name} --on NODE"
+            "no other listed node can take the data; to add one: postroad workload set {name} --on NODE"
         ));
     }
     let last_drain = ownership.outcome.as_ref().filter(|outcome| outcome.change.cause == ChangeCause::Drain)?;
     let failure = last_drain.failure.as_ref()?;
-    Some(format!("the last move has failed, and is tried again later: {failure}"))
+    Some(format!("the last move failed and will be retried: {failure}"))
 }

@@ -36,7 +36,9 @@ fn check_discard(owned: Owned<'_>, node: NodeId, name_of: &dyn Fn(NodeId) -> Str
     let name = owned.facts.name;
     let owner = name_of(ownership.owner);
     let node = name_of(node);
-    let found = format!("{owner} does not answer or has lost the data of {name}, so {node} may have all that is left");
+    let found = format!(
+        "{node} may have the only remaining data of {name}, because {owner} is unreachable or has lost the data"
+    );
     Err(Refusal::new(code::DATA_OWNER_UNCERTAIN, found, hint_to_look(owned)))
 }
 
@@ -47,32 +49,33 @@ fn check_promotion(owned: Owned<'_>, node: NodeId, name_of: &dyn Fn(NodeId) -> S
     let to = name_of(node);
     let refusal = match objection {
         Objection::OwnerAnswers if node == owned.ownership.owner => {
-            let found = format!("{owner} owns the data of {name} already, and it is sound");
+            let found = format!("{owner} already owns the data of {name}, and the data is intact");
             Refusal::new(code::DATA_OWNER_ANSWERS, found, hint_to_look(owned))
         }
         Objection::OwnerAnswers => {
-            let found =
-                format!("{owner} answers and has the data of {name}, so a promotion would lose writes for nothing");
+            let found = format!(
+                "a promotion would lose writes unnecessarily, because {owner} is reachable and has the data of {name}"
+            );
             let hint = format!(
-                "Move it, which loses nothing: postroad workload move {name} {to}. If data was deleted or damaged, \
-                 return to an earlier moment: postroad workload restore {name}"
+                "Move the workload instead, which loses no data: postroad workload move {name} {to}. If data was \
+                 deleted or damaged, go back to a restore point: postroad workload restore {name}"
             );
             Refusal::new(code::DATA_OWNER_ANSWERS, found, hint)
         }
         Objection::Silent => {
-            let found = format!("{to} does not answer for the data of {name}");
+            let found = format!("{to} is not reporting the state of its data for {name}");
             Refusal::new(code::DATA_NO_COPY, found, hint_to_look(owned))
         }
         Objection::NoCopy => {
             let trouble = owned.report(node).and_then(|report| report.trouble.as_ref());
             let why = trouble.map(|trouble| format!(": {}", shortened(&trouble.reason, END_BYTES_MAX)));
-            let found = format!("{to} has no whole copy of the data of {name}{}", why.unwrap_or_default());
+            let found = format!("{to} has no complete copy of the data of {name}{}", why.unwrap_or_default());
             Refusal::new(code::DATA_NO_COPY, found, hint_to_look(owned))
         }
         Objection::LaterOwner(later) => {
             let later = name_of(later);
-            let found = format!("{later} has owned the data of {name} later than {to}");
-            let hint = format!("Go on with that one: postroad workload promote {name} {later}");
+            let found = format!("{later} owned the data of {name} more recently than {to}");
+            let hint = format!("Promote that node instead: postroad workload promote {name} {later}");
             Refusal::new(code::DATA_OWNER_ANSWERS, found, hint)
         }
     };
@@ -80,5 +83,5 @@ fn check_promotion(owned: Owned<'_>, node: NodeId, name_of: &dyn Fn(NodeId) -> S
 }
 
 fn hint_to_look(owned: Owned<'_>) -> String {
-    format!("See what each node has: postroad workload data {}", owned.facts.name)
+    format!("Check the data on each node: postroad workload data {}", owned.facts.name)
 }

@@ -189,7 +189,7 @@ fn a_finding_is_a_sentence_with_the_names_of_nodes() {
     let left = Duration::from_millis(41_200);
     for (answer, sentence) in [
         (Answer::Change(Change::Placed(vec![ONE, TWO])), "The leader places a replica on ams-1, ams-2."),
-        (Answer::Wait(Reason::NoReport { node: TWO }), "The leader waits for a report from ams-2."),
+        (Answer::Wait(Reason::NoReport { node: TWO }), "Waiting for a report from ams-2."),
         (
             Answer::NotYet(Reason::OwnerSilentTooBriefly { owner: ONE, to: TWO, left }),
             "ams-2 can be promoted in 42 s, unless ams-1 reports or renews its lease before then.",

@@ -32,7 +32,7 @@ pub(in crate::workload) fn pin(
     if known.is_none() {
         check_name_free(records, name)?;
     } else if spec.port.is_none() {
-        check_unused(records, name, "needs its port")?;
+        check_unused(records, name, "must keep its port")?;
     }
     spec.aliases.retain(|link, alias| spec.links.contains_key(link) && link.as_str() != alias.as_str());
     check_own(name, spec)?;
@@ -57,7 +57,7 @@ pub(crate) fn check_name_free(records: &WorkloadRecords, name: &Name) -> Result<
     users(records, name).next().map_or(Ok(()), |user| {
         Err(Refusal::new(
             code::NAME_TAKEN,
-            format!("the containers of {user} reach another link or workload by the name {name}"),
+            format!("the containers of {user} already use the name {name} for another link or workload"),
             "Choose another name",
         ))
     })
@@ -72,7 +72,7 @@ pub(crate) fn check_unused(records: &WorkloadRecords, name: &Name, refused: &str
         Err(Refusal::new(
             code::LINK_IN_USE,
             format!("{name} {refused} while the containers of {all} connect to it"),
-            format!("Take it from each of them first: postroad workload set {first} --no-link {name}"),
+            format!("Remove the link from each of them first: postroad workload set {first} --no-link {name}"),
         ))
     })
 }
@@ -88,28 +88,29 @@ fn invalid<T>(what: String, hint: impl Into<String>) -> Result<T, Refusal> {
 fn check_own(name: &Name, spec: &WorkloadSpec) -> Result<(), Refusal> {
     if !spec.links.is_empty() && spec.program.uses_host_network() {
         return invalid(
-            format!(
-                "{name} uses its host's network, and only containers with a network of their own have links by name"
-            ),
-            "Leave out --link, and let it connect to the address that the link or workload has in its --from",
+            format!("{name} uses the host network, but named links require containers with their own network"),
+            "Remove --link, and connect to the --from address of the link or workload instead",
         );
     }
     if spec.links.len() > LINKS_OF_ONE_MAX {
         return invalid(
-            format!("{name} has {} links, and the limit is {LINKS_OF_ONE_MAX}", spec.links.len()),
-            "Leave out the links that it does not need",
+            format!("{name} has {} links, but the limit is {LINKS_OF_ONE_MAX}", spec.links.len()),
+            "Remove the links that it does not need",
         );
     }
     let mut addresses = BTreeMap::new();
     for link in spec.links.keys() {
         let inside = spec.aliases.get(link).map_or(link.as_str(), String::as_str);
-        let rename = format!("Give it another name inside the containers: --link {link}=ALIAS");
+        let rename = format!("Use a different name inside the containers: --link {link}=ALIAS");
         if !is_engine_name(inside) {
-            return invalid(format!("the alias of the link {link} cannot be the name of a service"), rename);
+            return invalid(format!("the alias of link {link} is not a valid service name"), rename);
         }
         if inside.eq_ignore_ascii_case("localhost") || inside.bytes().all(|byte| byte.is_ascii_digit() || byte == b'.')
         {
-            return invalid(format!("programs take the name {inside} for an address, so no link can have it"), rename);
+            return invalid(
+                format!("{inside} cannot be used as a link name, because programs treat it as an address"),
+                rename,
+            );
         }
         match addresses.insert(address_of(inside), (link, inside)) {
             Some((other, known)) if known.eq_ignore_ascii_case(inside) => {
@@ -117,7 +118,7 @@ fn check_own(name: &Name, spec: &WorkloadSpec) -> Result<(), Refusal> {
             }
             Some((_, known)) => {
                 return invalid(
-                    format!("the names {known} and {inside} have the same address inside containers"),
+                    format!("the names {known} and {inside} resolve to the same address inside containers"),
                     rename,
                 );
             }
@@ -132,17 +133,17 @@ fn target_port(link: &Name, workload: Option<&WorkloadSpec>, cluster: &dyn Clust
     match (cluster.link_port(link), workload.map(|spec| spec.port)) {
         (Some(port), None) | (None, Some(Some(port))) => Ok(port),
         (None, Some(None)) => invalid(
-            format!("the workload {link} has no port, so no container can connect to it"),
-            format!("Give it its port, such as 8080: postroad workload set {link} --port 8080"),
+            format!("containers cannot connect to workload {link}, because it has no port"),
+            format!("Set its port, for example: postroad workload set {link} --port 8080"),
         ),
         (Some(_), Some(_)) => invalid(
             format!("{link} is the name of both a link and a workload"),
-            "Add one of them again under another name",
+            "Re-create one of them under a different name",
         ),
         (None, None) => Err(Refusal::new(
             code::LINK_UNKNOWN,
-            format!("there is no link and no workload {link}"),
-            "See what there is: postroad link list, postroad workload list",
+            format!("there is no link or workload named {link}"),
+            "List the existing ones: postroad link list, postroad workload list",
         )),
     }
 }
@@ -151,11 +152,11 @@ fn target_port(link: &Name, workload: Option<&WorkloadSpec>, cluster: &dyn Clust
 fn check_port(name: &Name, spec: &WorkloadSpec, link: &Name, port: u16) -> Result<(), Refusal> {
     let other = spec.port.and_then(|own| own.checked_add(1)).unwrap_or(1_024);
     let found = match port {
-        0 => format!("the link {link} cannot have the port 0"),
-        _ if spec.port == Some(port) => format!("the link {link} would take the port {port}, on which {name} listens"),
+        0 => format!("link {link} cannot use port 0"),
+        _ if spec.port == Some(port) => format!("link {link} cannot use port {port}, because {name} listens on it"),
         _ => return Ok(()),
     };
-    invalid(found, format!("Give the link another port inside the containers: --link {link}:{other}"))
+    invalid(found, format!("Use a different port for the link inside the containers: --link {link}:{other}"))
 }
 
 /// Relays keep a route for each pair of a host and a node at the other end of one of its links.
@@ -176,8 +177,8 @@ fn check_room(records: &WorkloadRecords, name: &Name, spec: &WorkloadSpec) -> Re
         if found > limit {
             return Err(Refusal::new(
                 code::TOO_MANY,
-                format!("the links of all containers would connect {found} {what}, and the limit is {limit}"),
-                "Ask for fewer replicas or links, or remove what is not needed: postroad workload list",
+                format!("container links would connect {found} {what} in total, but the limit is {limit}"),
+                "Use fewer replicas or links, or remove unused workloads: postroad workload list",
             ));
         }
     }

@@ -127,9 +127,9 @@ pub(crate) fn apply(
     let known = records.workloads.get_mut(name).ok_or_else(|| unknown(name))?;
     let Some(ownership) = known.ownership.as_deref() else {
         let (found, hint) = if known.has_data() {
-            ("has no standby", format!("Name a second node: postroad workload set {name} --on NODE"))
+            ("has no standby", format!("Add a second node: postroad workload set {name} --on NODE"))
         } else {
-            ("has no data that is copied", format!("See what it has: postroad workload show {name}"))
+            ("has no replicated data", format!("Check its configuration: postroad workload show {name}"))
         };
         return Err(Refusal::new(code::DATA_NO_COPY, format!("the workload {name} {found}"), hint));
     };
@@ -176,7 +176,7 @@ fn check_promotion(
     let owner = name_of(ownership.owner, cluster);
     let has_data = ownership.accepts_files_of(node) || ownership.receivers().any(|receiver| receiver == node);
     if !has_data || ownership.discarding.contains(&node) {
-        let hint = format!("See which node has one: postroad workload data {name}");
+        let hint = format!("See which node has a copy: postroad workload data {name}");
         return Err(Refusal::new(code::DATA_NO_COPY, format!("{to} has no copy of the data of {name}"), hint));
     }
     if !known.spec.on.contains(&node) {
@@ -189,10 +189,12 @@ fn check_promotion(
     if may_outlast && node != ownership.owner && !ownership.is_doubted && known.spec.on.contains(&ownership.owner) {
         return Err(Refusal::new(
             code::DATA_OWNER_UNCERTAIN,
-            format!("{owner} has not confirmed the lease of {name} yet, so its replica could go on beside another"),
             format!(
-                "If {owner} answers, move the data: postroad workload move {name} {to}. If it is gone for good: \
-                 postroad node remove {owner} --force"
+                "two replicas of {name} could run at the same time, because {owner} has not confirmed its lease yet"
+            ),
+            format!(
+                "If {owner} is reachable, move the data instead: postroad workload move {name} {to}. If it is gone for \
+                 good: postroad node remove {owner} --force"
             ),
         ));
     }
@@ -202,11 +204,11 @@ fn check_promotion(
 /// Rejects an operation unless the owner is known to have the data.
 fn check_certain(name: &Name, known: &WorkloadRecord, ownership: &Ownership) -> Result<(), Refusal> {
     let (found, hint) = if ownership.is_doubted {
-        let found = format!("the cluster was restored, and the hosts have not shown yet who owns the data of {name}");
-        (found, format!("See which of them is missing: postroad workload data {name}"))
+        let found = format!("the cluster was restored and has not yet determined which node owns the data of {name}");
+        (found, format!("See which host has not reported: postroad workload data {name}"))
     } else if !known.spec.on.contains(&ownership.owner) {
-        let found = format!("the owner of the data of {name} was removed from the cluster");
-        (found, format!("Go on from a copy: postroad workload promote {name}"))
+        let found = format!("the node that owned the data of {name} was removed from the cluster");
+        (found, format!("Continue from a copy: postroad workload promote {name}"))
     } else {
         return Ok(());
     };
@@ -226,15 +228,15 @@ fn check_discard(
     if node == ownership.owner {
         return Err(Refusal::new(
             code::DATA_IN_THE_WAY,
-            format!("{owner} owns the data of {name}, and an owner's data is never discarded"),
+            format!("cannot discard the data of {name} on {owner}, because that node is the owner"),
             format!("Move the data first: postroad workload move {name} NODE"),
         ));
     }
     if !ownership.is_recorded {
         return Err(Refusal::new(
             code::DATA_OWNER_UNCERTAIN,
-            format!("{owner} has not taken the data of {name} over yet"),
-            format!("See what it waits for: postroad workload data {name}"),
+            format!("{owner} has not taken over the data of {name} yet"),
+            format!("See what it is waiting for: postroad workload data {name}"),
         ));
     }
     Ok(())
@@ -278,8 +280,10 @@ pub(crate) fn begin_move(
     } else if !known.may_get_copies(node) {
         return Err(Refusal::new(
             code::DATA_IN_THE_WAY,
-            format!("{to} still has earlier data of {name}, which a move would overwrite"),
-            format!("Save what you need of it, and then delete it: postroad workload data {name} --discard {to}"),
+            format!("the move would overwrite old data of {name} that is still on {to}"),
+            format!(
+                "Save anything that you need, then delete the old data: postroad workload data {name} --discard {to}"
+            ),
         ));
     }
     begin_change(known, entry, node, ChangeCause::Move);
@@ -301,8 +305,8 @@ pub(crate) fn check_give_back(name: &Name, known: &WorkloadRecord, cluster: &dyn
     if ownership.owner != adoption.original.node {
         return Err(Refusal::new(
             code::DATA_IN_THE_WAY,
-            format!("the data of {name} is on {owner}, and the original on {home} would start without it"),
-            format!("Bring the data back first: postroad workload move {name} {home}"),
+            format!("the original on {home} would start without the data of {name}, which is on {owner}"),
+            format!("Move the data back first: postroad workload move {name} {home}"),
         ));
     }
     Ok(())

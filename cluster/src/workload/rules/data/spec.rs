@@ -40,13 +40,12 @@ pub(crate) fn check(name: &Name, spec: &WorkloadSpec) -> Result<(), Refusal> {
         earlier_seconds,
     } = &spec.data;
     if !directories.is_empty() && spec.program.containers.is_some() {
-        let found = format!("{name} consists of containers, which keep their data in mounts");
-        return invalid(found, "Leave --data-in out, and mount a volume or a directory");
+        let found = format!("{name} runs in containers, which store their data in mounts");
+        return invalid(found, "Remove --data-in, and mount a volume or directory instead");
     }
     if directories.len() > DIRECTORIES_MAX {
-        let found =
-            format!("{name} has {} directories with data, and the limit is {DIRECTORIES_MAX}", directories.len());
-        return invalid(found, "Name a directory that holds several of them");
+        let found = format!("{name} has {} data directories, but the limit is {DIRECTORIES_MAX}", directories.len());
+        return invalid(found, "Specify a parent directory that contains several of them");
     }
     let is_path = |text: &str| {
         text.starts_with('/')
@@ -55,42 +54,48 @@ pub(crate) fn check(name: &Name, spec: &WorkloadSpec) -> Result<(), Refusal> {
             && text.split('/').all(|part| part != "..")
     };
     if let Some(path) = directories.iter().find(|path| !is_path(path)) {
-        let found = format!("{:?} is not a directory in which {name} can keep data", cleaned(path, 100));
-        return invalid(found, "Give an absolute path without `..`: --data-in /srv/shop");
+        let found = format!("{:?} is not a valid data directory for {name}", cleaned(path, 100));
+        return invalid(found, "Use an absolute path without `..`: --data-in /srv/shop");
     }
     if let Some(seconds) =
         copy_every_seconds.filter(|seconds| !(COPY_EVERY_SECONDS_MIN..=COPY_EVERY_SECONDS_MAX).contains(seconds))
     {
         let hint =
-            format!("Choose from {COPY_EVERY_SECONDS_MIN} to {COPY_EVERY_SECONDS_MAX} seconds: --copy-every 300");
-        return invalid(format!("the data of {name} cannot be copied every {seconds} s"), hint);
+            format!("Use a value from {COPY_EVERY_SECONDS_MIN} to {COPY_EVERY_SECONDS_MAX} seconds: --copy-every 300");
+        return invalid(format!("{seconds} s is not a valid copy interval for {name}"), hint);
     }
     if let Some(ms) = max_pause_ms.filter(|ms| !(MAX_PAUSE_MS_MIN..=MAX_PAUSE_MS_MAX).contains(ms)) {
-        let hint = format!("Choose from {MAX_PAUSE_MS_MIN} ms to {} s: --max-pause 1", MAX_PAUSE_MS_MAX / 1_000);
-        return invalid(format!("a copy cannot be allowed to pause {name} for {ms} ms"), hint);
+        let hint = format!("Use a value from {MAX_PAUSE_MS_MIN} ms to {} s: --max-pause 1", MAX_PAUSE_MS_MAX / 1_000);
+        return invalid(format!("{ms} ms is not a valid maximum pause for {name}"), hint);
     }
     let ages = earlier_seconds.as_deref().unwrap_or_default();
     if ages.len() > EARLIER_AGES_MAX || ages.iter().any(|seconds| *seconds < COPY_EVERY_SECONDS_MIN) {
         let hint = format!(
-            "Give up to {EARLIER_AGES_MAX} ages of at least {COPY_EVERY_SECONDS_MIN} seconds: --keep-earlier 3600,86400"
+            "Specify up to {EARLIER_AGES_MAX} ages of at least {COPY_EVERY_SECONDS_MIN} seconds each: --keep-earlier \
+             3600,86400"
         );
-        return invalid(format!("the standby of {name} cannot keep earlier copies of these ages"), hint);
+        return invalid(format!("the --keep-earlier ages of {name} are not valid"), hint);
     }
     let every = spec.data.copy_every().as_secs();
     match (*promote_after_seconds, *max_loss_seconds) {
         (Some(_), None) | (None, Some(_)) => invalid(
-            format!("an automatic promotion of {name} needs two limits: the owner's silence, and the loss"),
-            "Give both: --promote-after 600 --max-loss 900",
+            format!(
+                "automatic promotion of {name} requires two limits: how long to wait for the owner, and how much data \
+                 may be lost"
+            ),
+            "Set both: --promote-after 600 --max-loss 900",
         ),
         (Some(after), _) if after < PROMOTE_AFTER_SECONDS_MIN => invalid(
-            format!("a promotion after {after} s would let a reboot cost {name} its latest data"),
-            format!("Choose at least {PROMOTE_AFTER_SECONDS_MIN} seconds: --promote-after 600"),
+            format!("{after} s is too short for automatic promotion: a reboot could make {name} lose its latest data"),
+            format!("Use at least {PROMOTE_AFTER_SECONDS_MIN} seconds: --promote-after 600"),
         ),
         // A limit below the lease duration is accepted, as in earlier releases, although no copy can meet it after a
         // running owner is lost. The survival verdict reports that such a workload needs an operator.
         (_, Some(loss)) if u64::from(loss) < every => invalid(
-            format!("{name} is copied every {every} s, so a promotion could rarely keep to a loss of {loss} s"),
-            format!("Allow more, or copy more often: --max-loss {}", advised_loss_seconds(every, spec.failover)),
+            format!(
+                "a promotion could rarely meet a loss limit of {loss} s, because {name} is only copied every {every} s"
+            ),
+            format!("Copy more often, or raise the limit: --max-loss {}", advised_loss_seconds(every, spec.failover)),
         ),
         _ => Ok(()),
     }
@@ -117,10 +122,13 @@ pub(crate) fn check_with_others(
             None if spec.on.len() > 1 && spec.has_data() && !known.has_data() && known.spec.on.len() != 1 => {
                 return Err(Refusal::new(
                     code::AVAILABILITY_HAS_MOUNTS,
-                    format!("{name} has had no data and may run on several nodes, so it is open which of them has it"),
                     format!(
-                        "First take the others off, so that only that node is listed: postroad workload set {name} \
-                         --off NODE. Then repeat this"
+                        "cannot tell which node has the data of {name}, because it had no data until now and may run \
+                         on several nodes"
+                    ),
+                    format!(
+                        "Remove the other nodes so that only the node with the data is listed, then retry: postroad \
+                         workload set {name} --off NODE"
                     ),
                 ));
             }
@@ -143,16 +151,17 @@ fn check_owned(
     cluster: &dyn ClusterInfo,
 ) -> Result<(), Refusal> {
     if spec.on.is_empty() && !known.spec.on.is_empty() {
-        let found = format!("{name} stays with the owner of its data, so it cannot run on any node");
-        return Err(Refusal::new(code::AVAILABILITY_HAS_MOUNTS, found, "Name its nodes: --on NODE --on NODE"));
+        let found =
+            format!("{name} needs an explicit list of nodes, because it must run on the node that owns its data");
+        return Err(Refusal::new(code::AVAILABILITY_HAS_MOUNTS, found, "List its nodes: --on NODE --on NODE"));
     }
     if known.spec.on.contains(&ownership.owner) && !spec.on.contains(&ownership.owner) {
         let owner = name_of(ownership.owner, cluster);
         return Err(Refusal::new(
             code::DATA_IN_THE_WAY,
-            format!("{owner} has the data of {name}, so it has to stay listed"),
+            format!("{owner} must stay in the node list of {name}, because it owns the data"),
             format!(
-                "Move the data first: postroad workload move {name} NODE; or, if {owner} is lost: postroad workload \
+                "Move the data first: postroad workload move {name} NODE. If {owner} is lost: postroad workload \
                  promote {name}"
             ),
         ));
@@ -167,17 +176,21 @@ fn check_owned(
 
 fn check_policy(name: &Name, spec: &WorkloadSpec) -> Result<(), Refusal> {
     let (limit, hint) = if spec.policy.replicas > 1 {
-        ("cannot have several replicas", "Run one replica: --replicas 1")
+        ("cannot have multiple replicas", "Run one replica: --replicas 1")
     } else if !spec.policy.mode().needs_lease() {
-        ("cannot run in available mode", "Let only one replica run at a time: --mode strict")
+        ("cannot run in available mode", "Use strict mode, which runs only one replica at a time: --mode strict")
     } else if spec.program.workload_kind().updates_in_second_slot() {
         ("cannot be a deployment", "Run it as a plain container: --kind container")
     } else if spec.policy.failback_delay_seconds.is_some() {
-        ("does not fail back by itself", "Leave that out, and move it when it suits you: --failback=")
+        ("cannot fail back automatically", "Turn failback off, and move the workload manually: --failback=")
     } else {
         return Ok(());
     };
-    Err(Refusal::new(code::AVAILABILITY_HAS_MOUNTS, format!("{name} has one owner of its data, so it {limit}"), hint))
+    Err(Refusal::new(
+        code::AVAILABILITY_HAS_MOUNTS,
+        format!("the data of {name} has a single owner, so the workload {limit}"),
+        hint,
+    ))
 }
 
 /// A single-node workload may mount anything, unless another workload's copies are written there.
@@ -192,9 +205,12 @@ fn check_roots(records: &WorkloadRecords, name: &Name, spec: &WorkloadSpec, root
     {
         return Err(Refusal::new(
             code::AVAILABILITY_HAS_MOUNTS,
-            format!("{root} belongs to each host's own system, so it cannot be copied as data of {name}"),
             format!(
-                "Keep the data in a directory of its own; or, for a mount that every host has: --mount {root}=host"
+                "{root} cannot be replicated as data of {name}, because it is part of each host's operating system"
+            ),
+            format!(
+                "Keep the data in a dedicated directory. For a mount that exists on every host, use: --mount \
+                 {root}=host"
             ),
         ));
     }
@@ -210,8 +226,8 @@ fn check_roots(records: &WorkloadRecords, name: &Name, spec: &WorkloadSpec, root
         {
             return Err(Refusal::new(
                 code::DATA_IN_THE_WAY,
-                format!("the workload {other} keeps data in {shared} on the same node, and {name} would share it"),
-                "Give each its own place, or nodes that the other one does not list",
+                format!("{name} would share {shared} with workload {other}, which stores data there on the same node"),
+                "Use a separate location for each workload, or run them on different nodes",
             ));
         }
     }
@@ -243,8 +259,10 @@ pub(crate) fn check_rollback(name: &Name, known: &WorkloadRecord, number: u32) -
     }
     Err(Refusal::new(
         code::DATA_IN_THE_WAY,
-        format!("revision {number} of {name} has data that was no longer in use, and stayed on a former owner"),
-        format!("Choose a later revision, or go forward with a new one: postroad workload history {name}"),
+        format!(
+            "revision {number} of {name} needs data that was left on a former owner because it was no longer in use"
+        ),
+        format!("Choose a later revision, or deploy a new one: postroad workload history {name}"),
     ))
 }
 

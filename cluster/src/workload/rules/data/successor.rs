@@ -71,8 +71,8 @@ pub(crate) fn last_owner<'a>(
         code::DATA_IN_THE_WAY,
         format!("{owner} has the newest data of the removed workload {name}, and {first} may have an outdated copy"),
         format!(
-            "Add --on {owner}, and move it afterwards: postroad workload move {name} {first}. To begin with what {first} \
-             has, give the workload another name"
+            "Add --on {owner}, and move the workload afterward: postroad workload move {name} {first}. To start from \
+             the data on {first} instead, use a different workload name"
         ),
     ))
 }

@@ -62,12 +62,12 @@ pub(crate) fn choose_host(
     }
     let chosen = name_of(node, cluster);
     let refuse = |found: String| {
-        let hint = format!("See what each node has: postroad workload data {name}");
+        let hint = format!("Check the data on each node: postroad workload data {name}");
         Err(Refusal::new(code::DATA_IN_THE_WAY, found, hint))
     };
     let may_get_copies = known.may_get_copies(node);
     let Some(ownership) = known.ownership.as_deref_mut() else {
-        return refuse(format!("the data of {name} has no owner whose place {chosen} could take"));
+        return refuse(format!("the data of {name} has no owner for {chosen} to replace"));
     };
     if ownership.owner == node {
         return Ok(Applied::Unchanged);
@@ -79,7 +79,7 @@ pub(crate) fn choose_host(
         return refuse(format!("a host may still have the data of {name}"));
     }
     if !may_get_copies {
-        return refuse(format!("{chosen} still has earlier data of {name}"));
+        return refuse(format!("{chosen} still has old data of {name}"));
     }
     let standby = ownership.receivers().find(|receiver| *receiver != node);
     set_receivers(ownership, entry, standby, None);

@@ -12,19 +12,20 @@ pub(super) fn check(name: &Name, spec: &WorkloadSpec) -> Result<(), Refusal> {
     let Some(program) = words.first() else { return Ok(()) };
     let bytes: usize = words.iter().map(|word| word.len() + 1).sum();
     if bytes > BEFORE_ROLLOUT_BYTES_MAX || words.iter().any(|word| word.contains('\0')) {
-        let found =
-            format!("the command before a rollout of {name} has a zero byte, or over {BEFORE_ROLLOUT_BYTES_MAX} bytes");
-        return invalid(found, "Put it into a script, and name that");
+        let found = format!(
+            "the --before-rollout command of {name} contains a NUL byte or exceeds {BEFORE_ROLLOUT_BYTES_MAX} bytes"
+        );
+        return invalid(found, "Move the command into a script, and run that script instead");
     }
     match &spec.program.containers {
         None if !program.starts_with('/') => invalid(
-            format!("the command before a rollout of {name} does not begin with the absolute path of a program"),
-            "Write it as --before-rollout '/usr/bin/python3 /srv/manage.py migrate'",
+            format!("the --before-rollout command of {name} must start with the absolute path of a program"),
+            "For example: --before-rollout '/usr/bin/python3 /srv/manage.py migrate'",
         ),
         Some(project) if project.images.len() > 1 && project.service.is_empty() => {
             let first = project.images.keys().next().map_or("", String::as_str);
-            let found = format!("{name} does not say which service runs the command before a rollout");
-            invalid(found, format!("Name one of its services: --service {first}"))
+            let found = format!("{name} does not specify which service runs the --before-rollout command");
+            invalid(found, format!("Specify one of its services: --service {first}"))
         }
         _ => Ok(()),
     }
@@ -46,7 +47,7 @@ mod tests {
         for (word, containers, expected) in [
             ("/srv/migrate", None, None),
             ("migrate", None, Some("absolute path")),
-            ("/srv/\0", None, Some("zero byte")),
+            ("/srv/\0", None, Some("NUL byte")),
             (long.as_str(), None, Some("1024 bytes")),
             ("migrate", Some(project("web")), None),
             ("migrate", Some(project("")), Some("which service")),

@@ -20,14 +20,14 @@ pub(super) fn check(name: &Name, spec: &WorkloadSpec, cluster: &dyn ClusterInfo)
     cluster.check_level(Level(4))?;
     if !spec.program.workload_kind().needs_engine() {
         let found = format!("{name} is a process, which has no services and only one port");
-        return invalid(found, "Name no service for its secrets, and leave #service and #port out of its addresses");
+        return invalid(found, "Remove the service from its secrets, and remove #service and #port from its addresses");
     }
     for used in &spec.program.secrets {
         if let Some(service) = used.target.service()
             && !has_service(spec, service)
         {
-            let found = format!("{name} has no service {service}, which is to get the secret {}", used.name);
-            return invalid(found, format!("{}, or take the secret away: --no-secret {}", advice(spec), used.name));
+            let found = format!("{name} has no service {service} to receive secret {}", used.name);
+            return invalid(found, format!("{}, or remove the secret: --no-secret {}", advice(spec), used.name));
         }
     }
     Ok(())
@@ -39,8 +39,8 @@ pub(super) fn check_addresses(name: &Name, before: Option<&WorkloadSpec>, spec: 
     let known = before.map(absent_services).unwrap_or_default();
     match absent_services(spec).into_iter().find(|service| !known.contains(service)) {
         Some(service) => invalid(
-            format!("{name} has no service {service}, to which one of its addresses leads"),
-            format!("{}, or give --url without that address", advice(spec)),
+            format!("an address of {name} refers to service {service}, which does not exist"),
+            format!("{}, or omit that address from --url", advice(spec)),
         ),
         None => Ok(()),
     }
@@ -59,8 +59,8 @@ fn has_service(spec: &WorkloadSpec, service: &str) -> bool {
 fn advice(spec: &WorkloadSpec) -> String {
     match &spec.program.containers {
         Some(containers) if spec.program.workload_kind().has_services() => {
-            format!("Name one of {}", some(containers.images.keys()))
+            format!("Specify one of {}", some(containers.images.keys()))
         }
-        _ => "Name no service for a single container".to_owned(),
+        _ => "Omit the service for a single container".to_owned(),
     }
 }

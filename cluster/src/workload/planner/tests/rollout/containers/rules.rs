@@ -67,7 +67,7 @@ fn containers_that_no_engine_could_run_are_refused() {
     cluster.apply(define(project(), None, sealed(1))).unwrap();
     let process = Box::new(WorkloadSpec { program: program("one"), ..project() });
     let update = WorkloadAction::Put { name: api(), spec: process, changed: Some(cluster.record().changed) };
-    assert!(cluster.apply(update).unwrap_err().message.contains("cannot become a process"));
+    assert!(cluster.apply(update).unwrap_err().message.contains("cannot be changed to a process"));
 }
 
 /// A workload with these addresses at node 3, and with the secret `key` in each of these variables.
@@ -89,11 +89,11 @@ fn addresses_and_secrets_name_only_services_that_are_there_and_need_level_4() {
         (4, naming(single(), "http://a#port=81", &[]), ""),
         (3, naming(project(), "http://a#service=cache", &[]), "too low"),
         (3, naming(project(), "http://a", &["web:KEY"]), "too low"),
-        (4, naming(project(), "http://a#service=db", &[]), "has no service db"),
+        (4, naming(project(), "http://a#service=db", &[]), "service db, which does not exist"),
         (4, naming(project(), "http://a", &["db:KEY"]), "has no service db"),
         (4, naming(project(), "http://a", &["KEY", "web:KEY"]), "twice"),
         (4, naming(project(), "http://a", &[":KEY"]), "invalid variable name"),
-        (4, naming(single(), "http://a#service=web", &[]), "has no service web"),
+        (4, naming(single(), "http://a#service=web", &[]), "service web, which does not exist"),
         (4, naming(process(), "http://a#port=81", &[]), "is a process"),
     ] {
         let mut cluster = Cluster::empty(Level(level), 3);
