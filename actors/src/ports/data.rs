@@ -52,7 +52,7 @@ pub trait DataHost: Send + Sync + fmt::Debug + 'static {
 
     /// Reports what a copy would include and what would be rejected, without changing anything.
     fn measure(&self, _wanted: Measure) -> Pending<Result<Measured, String>> {
-        Box::pin(std::future::ready(Err("this host measures no data".to_owned())))
+        Box::pin(std::future::ready(Err("this host does not support measuring data".to_owned())))
     }
 }
 

@@ -44,7 +44,7 @@ pub trait Engine: Send + Sync + fmt::Debug + 'static {
     /// Lists the running containers that no node created, excluding Compose one-offs.
     #[doc(hidden)]
     fn list_running(&self) -> EngineFuture<Vec<RunningContainer>> {
-        Box::pin(std::future::ready(Err(EngineError::refused("this engine does not list its containers"))))
+        Box::pin(std::future::ready(Err(EngineError::refused("this engine does not support listing containers"))))
     }
 
     /// Returns an identifier for the engine's image with this name that is the same on all hosts. No registry is
@@ -57,7 +57,7 @@ pub trait Engine: Send + Sync + fmt::Debug + 'static {
     /// Runs a task on this host's volumes, files or images on behalf of a command.
     #[doc(hidden)]
     fn storage(&self, _task: StorageTask) -> EngineFuture<serde_json::Value> {
-        Box::pin(std::future::ready(Err(EngineError::refused("this engine has no volumes"))))
+        Box::pin(std::future::ready(Err(EngineError::refused("this engine does not support volumes"))))
     }
 
     /// Serves another host's request for one of the `allowed` images.
@@ -96,7 +96,7 @@ pub trait Engine: Send + Sync + fmt::Debug + 'static {
         _plan: Arc<ContainerPlan>,
         _wanted: OneOffContainer,
     ) -> EngineFuture<(String, StartedCommand)> {
-        Box::pin(std::future::ready(Err(EngineError::refused("this engine runs no one-off commands"))))
+        Box::pin(std::future::ready(Err(EngineError::refused("this engine does not support one-off commands"))))
     }
 
     /// The selected containers that exist.
@@ -127,7 +127,7 @@ pub trait Engine: Send + Sync + fmt::Debug + 'static {
     /// Starts a command in a running container, with its streams.
     #[doc(hidden)]
     fn start_command(&self, _container: String, _request: CommandRequest) -> EngineFuture<StartedCommand> {
-        Box::pin(std::future::ready(Err(EngineError::refused("this engine has no streams of commands"))))
+        Box::pin(std::future::ready(Err(EngineError::refused("this engine does not support streaming commands"))))
     }
 
     /// Copies a container's output to the workload's output until the container has stopped and everything is copied.

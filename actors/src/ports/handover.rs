@@ -48,7 +48,7 @@ pub struct NoSuccessor;
 
 impl Handover for NoSuccessor {
     fn deposit(&self, _kind: &str, _parcels: Vec<Parcel>) -> io::Result<()> {
-        Err(io::Error::other("this node has no supervisor that could keep its connections"))
+        Err(io::Error::other("this node has no supervisor to keep its connections open"))
     }
 
     fn take(&self, _kind: &str) -> Vec<Parcel> {

@@ -72,7 +72,7 @@ impl Patience {
             *lock(&self.logs_from) = now.saturating_add(OVERLOAD_LOG_INTERVAL);
             tracing::info!(
                 grace_ms = grace.as_millis() as u64,
-                "this node or its relays run late: peers get longer to answer"
+                "extending peer timeouts because this node or its relays are overloaded"
             );
         }
     }

@@ -57,7 +57,7 @@ pub trait ReplicaRunner: Send + Sync + fmt::Debug + 'static {
     /// Starts the keeper of a one-off.
     #[doc(hidden)]
     fn open_one_off(&self, _start: OneOffStart) -> CommandFuture<OneOff> {
-        Box::pin(ready(Err("this host runs no one-off commands".to_owned())))
+        Box::pin(ready(Err("this host does not support one-off commands".to_owned())))
     }
 
     /// Adds the lines of a one-off to a workload's output.
@@ -75,7 +75,7 @@ pub trait ReplicaRunner: Send + Sync + fmt::Debug + 'static {
     /// Reads a chunk of that output with timestamps, for any kind of workload.
     #[doc(hidden)]
     fn timed_output(&self, _workload: &Name, _place: OutputPlace) -> TimedOutputFuture {
-        Box::pin(ready(Err("this host records no times".to_owned())))
+        Box::pin(ready(Err("this host does not record timestamps".to_owned())))
     }
 
     /// The data of workloads on this host.

@@ -85,7 +85,7 @@ pub trait ProjectEngine: Send + Sync + fmt::Debug {
 
     /// Writes a Compose file that runs the plan on the same data without Postroad, and returns its path.
     fn export(&self, _plan: Arc<ContainerPlan>) -> EngineFuture<String> {
-        Box::pin(ready(Err(EngineError::refused("this engine writes no Compose files"))))
+        Box::pin(ready(Err(EngineError::refused("this engine does not support exporting Compose files"))))
     }
 }
 
@@ -433,7 +433,7 @@ impl Holdup {
     pub fn into_reason(self) -> String {
         match self {
             Self::Waiting(why) | Self::Failed(why) => why,
-            Self::Command => "waits for the command of --before-rollout".to_owned(),
+            Self::Command => "is waiting for the --before-rollout command".to_owned(),
         }
     }
 }

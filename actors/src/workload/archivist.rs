@@ -151,7 +151,7 @@ async fn tidy(runner: &JobRunner) -> Result<(), Error> {
         if site.kept(&own).await?.is_half_restored {
             let data = host.open(wanted_data(workload, &view, DataPurpose::Receive)).await?;
             undo_restore(&mut site, &data.files).await?;
-            tracing::warn!(%workload, "a restore was interrupted, and the data is again as it was before");
+            tracing::warn!(%workload, "rolled back an interrupted restore");
         }
         site.tidy(&own, view.released.clone()).await
     };

@@ -66,7 +66,7 @@ impl SchedulerHandler {
 
     async fn propose(&self, action: BackupAction) {
         if let Err(refusal) = self.workloads.control.propose(WorkloadAction::Backup(action).into()).await {
-            tracing::debug!(%refusal, "a step of the backups was not recorded, and will be repeated");
+            tracing::debug!(%refusal, "failed to record a backup step; retrying");
         }
     }
 
@@ -98,7 +98,7 @@ impl SchedulerHandler {
         let began = self.workloads.node.wall();
         let result = Box::pin(self.store_cluster(&settings, version, may_create, maintenance)).await;
         if let Err(error) = &result {
-            tracing::warn!(reason = error.reason, "the backup of the cluster has failed");
+            tracing::warn!(reason = error.reason, "cluster backup failed");
         }
         self.propose(BackupAction::ClusterEnded { settings: settings.version, version, began, node, result }).await;
     }

@@ -196,7 +196,7 @@ impl Workloads {
             Ok(started) => started,
             Err(what) => return CommandOutcome::failed(self.node.wall(), &what),
         };
-        tracing::info!(%workload, "the command before a rollout has started");
+        tracing::info!(%workload, "--before-rollout command started");
         let ending = async {
             let status = tokio::select! {
                 biased;
@@ -234,7 +234,7 @@ impl Workloads {
                 () = &mut copying => ending.await,
             }
         };
-        tracing::info!(%workload, failure = ended.as_ref().err().map(String::as_str), "the command before a rollout has ended");
+        tracing::info!(%workload, failure = ended.as_ref().err().map(String::as_str), "--before-rollout command ended");
         let Err(what) = ended else { return CommandOutcome::Succeeded };
         let output = without_secrets(&self.node, &order.program, lines.last.make_contiguous());
         CommandOutcome::with_output(self.node.wall(), &what, output)
@@ -308,7 +308,7 @@ impl Workloads {
         while let Some(written) = output.recv().await {
             let whole = match written {
                 Ok(written) => lines.add(written.is_error, &written.bytes),
-                Err(why) => lines.add(true, format!("postroad: output is lost here: {why}\n").as_bytes()),
+                Err(why) => lines.add(true, format!("postroad: some output was lost here: {why}\n").as_bytes()),
             };
             self.replicas.write_output(workload, whole).await;
         }

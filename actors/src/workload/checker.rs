@@ -101,7 +101,7 @@ async fn inspect(node: &NodeContext, replica: &RunningReplica, timeout: Duration
             None => container_health::of_containers(&inspected?),
         },
         () = sleep(&*node.clock, timeout) => {
-            Err(Miss::Unanswered(format!("the engine gave no answer within {} s", timeout.as_secs())))
+            Err(Miss::Unanswered(format!("the engine did not respond within {} s", timeout.as_secs())))
         }
     }
 }
@@ -119,7 +119,7 @@ async fn ask_engine(
         return Ok(());
     }
     let main = project.standing().main.unwrap_or_default();
-    Err(Miss::Failed(format!("the health check of the service {main} fails since the old containers stopped")))
+    Err(Miss::Failed(format!("service {main} has been failing its health check since the old containers stopped")))
 }
 
 /// Checks each container of a scaled main service, and returns whether none failed. The results only select the
@@ -275,7 +275,7 @@ impl CheckerHandler {
     fn fail(&self, epoch: Epoch, reason: String, remedy: Remedy, me: &Me) {
         let Some(replica) = self.replica(epoch) else { return };
         let Self { workloads, workload, .. } = self.clone();
-        tracing::warn!(%workload, epoch = epoch.0, reason, "a replica of the workload is not healthy");
+        tracing::warn!(%workload, epoch = epoch.0, reason, "replica is unhealthy");
         me.spawn(async move {
             // Record the failure first, so that the output ends with its cause rather than with the stop.
             workloads.note_failure(&workload, &replica, reason.clone()).await;
@@ -292,7 +292,7 @@ impl CheckerHandler {
         let Some(signal) = replica.program.settings.reload_signal else { return };
         me.spawn(async move {
             if let Err(error) = replica.handle.reload(signal).await {
-                return tracing::warn!(%workload, epoch = epoch.0, error, "a replica of the workload was not reloaded");
+                return tracing::warn!(%workload, epoch = epoch.0, error, "failed to reload replica");
             }
             workloads.replicas.update(&workload, epoch, |replica| replica.reloaded = replica.reloaded.max(order));
             workloads.report_soon.notify_waiters();
@@ -315,7 +315,7 @@ impl EffectHandler<Checker> for CheckerHandler {
             }
             Effect::GiveWay { epoch, reason } => {
                 if let Some(replica) = self.replica(epoch) {
-                    tracing::warn!(workload = %self.workload, epoch = epoch.0, reason, "giving way to another node");
+                    tracing::warn!(workload = %self.workload, epoch = epoch.0, reason, "yielding to another node");
                     self.workloads.replicas.stop_unhealthy(&self.workload, &replica, &reason, Remedy::Move);
                 }
             }

@@ -25,7 +25,7 @@ impl From<EngineError> for Miss {
 /// because it may contain passwords that the node cannot redact.
 pub(super) fn of_containers(containers: &[Container]) -> Result<(), Miss> {
     if containers.is_empty() {
-        return Err(Miss::Failed("its containers have not all started".to_owned()));
+        return Err(Miss::Failed("not all of its containers have started".to_owned()));
     }
     let fault = containers.iter().filter(|container| !container.is_one_off).find_map(fault);
     fault.map_or(Ok(()), |fault| Err(Miss::Failed(fault)))
@@ -36,7 +36,7 @@ pub(super) fn of_containers(containers: &[Container]) -> Result<(), Miss> {
 pub(super) fn of_project(mut containers: Vec<Container>, main: Option<&str>) -> Result<(), Miss> {
     let Some(main) = main else {
         let runs = containers.iter().any(|container| container.pid().is_some());
-        return if runs { Ok(()) } else { Err(Miss::Failed("none of its services runs".to_owned())) };
+        return if runs { Ok(()) } else { Err(Miss::Failed("none of its services is running".to_owned())) };
     };
     containers.retain(|container| container.service == main);
     if containers.iter().any(|container| fault(container).is_none()) { Ok(()) } else { of_containers(&containers) }
@@ -60,7 +60,9 @@ fn fault(container: &Container) -> Option<String> {
             Some(format!("the engine's last health check of {which} is {} s old", health.age.as_secs()))
         }
         Some(true) => None,
-        Some(false) => Some(format!("{which} is unhealthy; on its host, see why: docker inspect {}", container.name)),
+        Some(false) => {
+            Some(format!("{which} is unhealthy; for details, run on its host: docker inspect {}", container.name))
+        }
         None => Some(format!("{which} has not passed its own health check yet")),
     }
 }
@@ -101,12 +103,12 @@ mod tests {
             (vec![running(None), exited], "the service migrate has exited with status 0"),
             (vec![other("paused")], "the container is paused"),
             (vec![other("restarting")], "the container is restarting"),
-            (vec![], "its containers have not all started"),
+            (vec![], "not all of its containers have started"),
             (vec![running(Some((None, 1)))], "the container has not passed its own health check yet"),
             (vec![running(Some((Some(true), 95)))], "the engine's last health check of the container is 95 s old"),
             (
                 vec![running(Some((Some(false), 1)))],
-                "the container is unhealthy; on its host, see why: docker inspect web",
+                "the container is unhealthy; for details, run on its host: docker inspect web",
             ),
         ] {
             let expected = if expected.is_empty() { Ok(()) } else { Err(Miss::Failed(expected.to_owned())) };

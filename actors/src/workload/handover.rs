@@ -68,10 +68,10 @@ impl Workloads {
     /// Describes the operation that a handover would interrupt now, if any.
     pub(super) fn change_under_way(&self) -> Option<String> {
         if let Some(workload) = self.commands.under_way() {
-            return Some(format!("the command of --before-rollout of {workload} runs"));
+            return Some(format!("the --before-rollout command of {workload} is running"));
         }
         if let Some(workload) = self.stopped_for_move() {
-            return Some(format!("the last copy of a move of {workload} is under way"));
+            return Some(format!("the final copy for a move of {workload} is in progress"));
         }
         if let Some(workload) = self.stopped_for_restore() {
             return Some(format!("a restore is writing the files of {workload}"));
@@ -129,7 +129,7 @@ impl Workloads {
         // The next worker would not know that a replica is frozen, and would count its failed checks.
         self.outwait(RELOAD_WAIT, || self.paused()).await;
         if let Some(workload) = self.outwait(PROMISES_WAIT, || self.short_lease()).await {
-            tracing::warn!(%workload, "no majority of the relays has extended the lease, so the replica may stop");
+            tracing::warn!(%workload, "the replica may stop because a quorum of relays has not extended its lease");
         }
     }
 
@@ -158,7 +158,7 @@ impl Workloads {
                 }
                 // The error's own text could quote a variable.
                 Err(error) => {
-                    tracing::warn!(column = error.column(), "cannot read what the last worker knew of a replica");
+                    tracing::warn!(column = error.column(), "cannot read a replica's state from the previous worker");
                 }
             }
         }

@@ -44,7 +44,7 @@ impl Workloads {
         let back = me.clone();
         let done = move |stored: Result<(), StoreError>| match stored {
             Ok(()) => _ = back.send(written),
-            Err(error) => back.fail(format!("an epoch was not stored: {error}")),
+            Err(error) => back.fail(format!("failed to store an epoch: {error}")),
         };
         let workloads = Arc::clone(self);
         let workload = workload.clone();
@@ -135,7 +135,7 @@ impl Workloads {
                 self.inform_preparer(workload, &replica);
             }
             if let Some(reason) = news.failure {
-                tracing::warn!(%workload, epoch = replica.epoch.0, reason, "a service of the workload has failed");
+                tracing::warn!(%workload, epoch = replica.epoch.0, reason, "workload service failed");
                 self.note_failure(workload, &replica, reason).await;
             }
             self.report_soon.notify_waiters();

@@ -71,7 +71,7 @@ impl Workloads {
         let this = Arc::clone(self);
         let workload = workload.clone();
         Box::pin(async move {
-            let absent = || format!("no replica of {workload} runs on this node");
+            let absent = || format!("no replica of {workload} is running on this node");
             let placed = this.placement(&workload).filter(|view| view.is_wanted).map(|view| view.replica);
             let deadline = placed.is_some().then(|| placement::deadline(this.node.now()));
             let view = placed.or_else(|| this.item(&workload)?.replica).ok_or_else(absent)?;
@@ -95,7 +95,7 @@ impl Workloads {
         wanted: Wanted,
     ) -> Result<(StartedCommand, Enclosure), String> {
         if wanted.request.words.is_empty() {
-            return Err("a one-off needs a command".to_owned());
+            return Err("no command was specified".to_owned());
         }
         let has_own_deadline = wanted.beside.is_none();
         let opened = self.replicas.open_one_off(workload, wanted).await?;

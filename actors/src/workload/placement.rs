@@ -112,7 +112,7 @@ impl EffectHandler<Placement> for PlacementHandler {
                 });
             }
             Effect::SteppedIn { lost } => {
-                tracing::warn!(%workload, ?lost, "no leader replaces a lost replica, so this node steps in by the relays' votes");
+                tracing::warn!(%workload, ?lost, "replacing a lost replica by relay vote because no leader has");
             }
             Effect::StopFormer => {
                 if let Some(former) = workloads.replicas.former(workload) {

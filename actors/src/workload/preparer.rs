@@ -142,12 +142,12 @@ impl PreparerHandler {
             let outcome = handler.run(&job, may_pull).await.unwrap_or_else(|error| {
                 // The errors of the other jobs appear in the reports.
                 if job == Job::CleanUp && !error.is_transient() {
-                    tracing::warn!(%error, "containers or images that are no longer needed were not removed");
+                    tracing::warn!(%error, "failed to remove unused containers or images");
                 }
                 if job == Job::HoldVolumes && !error.is_transient() {
-                    tracing::warn!(%error, "docker system prune could delete the volumes of workloads");
+                    tracing::warn!(%error, "workload volumes are not protected from docker system prune");
                 }
-                tracing::debug!(?job, %error, "a job of the preparer has not succeeded");
+                tracing::debug!(?job, %error, "preparer job failed");
                 let reason = short(&error.message);
                 if error.is_transient() { Outcome::Delayed { reason } } else { Outcome::Failed { reason } }
             });

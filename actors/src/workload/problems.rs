@@ -41,13 +41,13 @@ fn failed_rollout(workload: &WorkloadStatus) -> Option<(Kind, String, String)> {
     }
     let name = &workload.name;
     let target = rollout.target();
-    let message = format!("a rollout of workload {name} has failed: {}", rollout.summary());
+    let message = format!("a rollout of workload {name} failed: {}", rollout.summary());
     let end = if matches!(rollout.state, RolloutState::RollingBack | RolloutState::RolledBack) {
-        format!("roll out a fix, or stay with revision {target}: postroad workload rollback {name} {target}")
+        format!("deploy a fix, or stay on revision {target}: postroad workload rollback {name} {target}")
     } else {
-        "fix the cause on its nodes, or roll out a fix".to_owned()
+        "fix the cause on its nodes, or deploy a fix".to_owned()
     };
-    let hint = format!("See the failed replica's output: postroad workload history {name}; then {end}");
+    let hint = format!("Check the failed replica's output: postroad workload history {name}. Then {end}");
     let began = rollout.rollback_began.filter(|_| !rollout.is_manual_rollback).unwrap_or(rollout.since);
     Some((at_once(Severity::Degraded, "WORKLOAD_ROLLOUT_FAILED").since(began), message, hint))
 }
@@ -58,7 +58,8 @@ fn halted_restart(workload: &WorkloadStatus) -> Option<(Kind, String, String)> {
     let error = workload.restart_error.as_ref()?;
     let message = format!("workload {name}: {}", workload.why_restart_halted()?);
     let hint = format!(
-        "See the program's output: postroad workload logs {name}; mend it, and then: postroad workload restart {name}"
+        "Check the program's output: postroad workload logs {name}. Fix the cause, then run: postroad workload restart \
+         {name}"
     );
     Some((at_once(Severity::Degraded, "WORKLOAD_ROLLOUT_FAILED").since(error.at), message, hint))
 }
@@ -69,7 +70,7 @@ fn original(workload: &WorkloadStatus) -> Option<(Kind, String, String)> {
     let original = workload.original.as_ref()?;
     let node = &original.node;
     let problem = original.problem.as_ref()?;
-    let message = format!("the original of workload {name}, {} on {node}, needs attention: {problem}", original.name);
+    let message = format!("the original of workload {name} ({} on {node}) needs attention: {problem}", original.name);
     let hint = format!("See its state: postroad workload show {name}");
     Some((lasting(Severity::AtRisk, "WORKLOAD_ORIGINAL"), message, hint))
 }
@@ -82,7 +83,7 @@ fn services(workload: &WorkloadStatus) -> Option<(Kind, String, String)> {
     let name = &workload.name;
     let first = &troubled.first()?.1.name;
     let lines = troubled.iter().map(|(node, service)| format!("{} on {node} {}", service.name, service.state));
-    let message = format!("workload {name} serves, but not all of its services are well: {}", some(lines));
+    let message = format!("workload {name} is serving, but some of its services have problems: {}", some(lines));
     let hint = format!("See the service's output: postroad workload logs {name} --service {first}");
     Some((lasting(Severity::Degraded, "WORKLOAD_SERVICE"), message, hint))
 }
@@ -105,8 +106,10 @@ fn engine(workload: &WorkloadStatus) -> Option<(Kind, String, String)> {
     if hosts.is_empty() {
         return None;
     }
-    let message = format!("workload {name} has a replica on a host whose engine does not work; {}", some(hosts));
-    let hint = "Check the engine on that host, which cannot restart or update the replica meanwhile: docker info";
+    let message =
+        format!("workload {name} has a replica on a host whose container engine is not working; {}", some(hosts));
+    let hint =
+        "The replica cannot be restarted or updated until the engine works. Check the engine on that host: docker info";
     Some((lasting(Severity::Degraded, "WORKLOAD_ENGINE"), message, hint.to_owned()))
 }
 
@@ -122,10 +125,12 @@ fn unprepared(workload: &WorkloadStatus) -> Option<(Kind, String, String)> {
     if hosts.is_empty() || !workload.is_wanted() {
         return None;
     }
-    let message =
-        format!("some hosts cannot prepare workload {name}, so they could not start a replica; {}", some(hosts));
+    let message = format!(
+        "some hosts cannot start a replica of workload {name}, because they failed to prepare for it; {}",
+        some(hosts)
+    );
     let hint = format!(
-        "Mend that on the host, which then tries again by itself; see all hosts: postroad workload show {name}"
+        "Fix the cause on the host, which retries automatically. To see all hosts: postroad workload show {name}"
     );
     Some((lasting(Severity::AtRisk, "WORKLOAD_UNPREPARED"), message, hint))
 }
@@ -136,9 +141,12 @@ fn unfenced(workload: &WorkloadStatus) -> Option<(Kind, String, String)> {
     (!workload.unfenced.is_empty()).then(|| {
         let name = &workload.name;
         let nodes = some(&workload.unfenced);
-        let message = format!("workload {name} has no fencing: its former replica on {nodes} may still run and write");
-        let hint = "It stops when its node is back. If that node was removed or re-enrolled, this ends by itself. If \
-                    it is still a member and its host is gone for good: postroad node remove NAME --force";
+        let message = format!(
+            "workload {name} is not fenced: its former replica on {nodes} may still be running and writing data"
+        );
+        let hint = "The replica will stop when its node is back. If that node was removed or re-enrolled, this clears \
+                    automatically. If it is still a member and its host is gone for good: postroad node remove NAME \
+                    --force";
         (at_once(Severity::AtRisk, "WORKLOAD_UNFENCED"), message, hint.to_owned())
     })
 }
@@ -163,12 +171,12 @@ fn differing_copy(workload: &WorkloadStatus) -> Option<(Kind, String, String)> {
     let files = format::plural(copy.differences, "file");
     let owner = &data.owner;
     let message = format!(
-        "workload {name}: the daily comparison found {files} on {standby} that differed from {owner} without a known \
-         write, so earlier copies may have been unsound"
+        "earlier copies of workload {name} may be corrupt: the daily comparison found {files} on {standby} that \
+         differed from {owner} without a known write"
     );
     let hint = format!(
-        "Check the disks of both hosts, and that only the workload writes there. This ends with the next comparison \
-         that finds nothing; see its copies: postroad workload data {name}"
+        "Check the disks of both hosts, and make sure that only the workload writes to the data. This clears after the \
+         next comparison that finds no differences. To see the copies: postroad workload data {name}"
     );
     Some((at_once(Severity::AtRisk, "WORKLOAD_COPY_DIFFERS"), message, hint))
 }
@@ -178,7 +186,7 @@ fn no_standby(workload: &WorkloadStatus) -> Option<(Kind, String, String)> {
     if workload.state != WorkloadState::Running {
         return None;
     }
-    let message = format!("workload {} has no standby, so its data is not copied", workload.name);
+    let message = format!("workload {} has no standby, so its data is not replicated", workload.name);
     Some((lasting(Severity::AtRisk, "WORKLOAD_NO_SPARE"), message, hint))
 }
 
@@ -189,7 +197,7 @@ fn problem(workload: &WorkloadStatus, now: WallTime) -> Option<(Kind, String, St
     let look = hint_to_look(workload);
     Some(match workload.state {
         WorkloadState::Down => {
-            (lasting(Severity::Failing, "WORKLOAD_DOWN"), format!("workload {name} does not run: {reason}"), look)
+            (lasting(Severity::Failing, "WORKLOAD_DOWN"), format!("workload {name} is not running: {reason}"), look)
         }
         WorkloadState::Degraded if !workload.is_changing(now) => {
             let message = format!("workload {name} has too few replicas: {reason}");
@@ -197,15 +205,16 @@ fn problem(workload: &WorkloadStatus, now: WallTime) -> Option<(Kind, String, St
         }
         _ if !workload.closed.is_empty() => {
             let closed = workload.closed.iter().map(|(node, reason)| format!("{node}: {reason}"));
-            let message = format!("workload {name} cannot be reached through some of its nodes; {}", some(closed));
-            let hint = "On that host, see what is wrong: postroad status".to_owned();
+            let message = format!("workload {name} is unreachable through some of its nodes; {}", some(closed));
+            let hint = "For details, run on that host: postroad status".to_owned();
             (lasting(Severity::Degraded, "WORKLOAD_CLOSED"), message, hint)
         }
         _ if !workload.unlinked.is_empty() => {
             let unlinked = workload.unlinked.iter().map(|(node, reason)| format!("{node}: {reason}"));
             let message = format!("workload {name} cannot reach all of its links; {}", some(unlinked));
-            let hint =
-                format!("Give the link another port, such as 8081: postroad workload set {name} --link NAME:8081");
+            let hint = format!(
+                "Use a different port for the link, for example: postroad workload set {name} --link NAME:8081"
+            );
             (lasting(Severity::Degraded, "WORKLOAD_LINK_CLOSED"), message, hint)
         }
         WorkloadState::Running => return no_successor(workload).or_else(|| few_voters(workload)),
@@ -214,7 +223,7 @@ fn problem(workload: &WorkloadStatus, now: WallTime) -> Option<(Kind, String, St
 }
 
 fn hint_to_look(workload: &WorkloadStatus) -> String {
-    format!("See its nodes, and why each does not run it: postroad workload show {}", workload.name)
+    format!("See why each of its nodes is not running it: postroad workload show {}", workload.name)
 }
 
 /// Reports that, according to its verdict, losing some host would stop the workload because no other node could run it.
@@ -227,13 +236,13 @@ fn no_successor(workload: &WorkloadStatus) -> Option<(Kind, String, String)> {
     let lost =
         hosts.iter().find(|host| host.outcome == Outcome::Stops && host.reasons.contains(&Reason::NoOtherNode))?;
     let name = &workload.name;
-    let message = format!("workload {name} would stop if {} failed: no other node can take it over", lost.place());
+    let message = format!("workload {name} would stop if {} failed, because no other node can take over", lost.place());
     let hint = if let Some(drained) = workload.candidates.iter().find(|candidate| candidate.is_drained) {
-        format!("Let a drained node run it again: postroad node resume {}", drained.node)
+        format!("Resume a drained node: postroad node resume {}", drained.node)
     } else if workload.candidates.iter().any(|candidate| candidate.is_reporting && candidate.obstacle.is_some()) {
         hint_to_look(workload)
     } else {
-        format!("Bring its other nodes back, or let one more run it: postroad workload set {name} --on NODE")
+        format!("Bring its other nodes back online, or add another node: postroad workload set {name} --on NODE")
     };
     Some((lasting(Severity::AtRisk, "WORKLOAD_NO_SPARE"), message, hint))
 }
@@ -250,7 +259,7 @@ fn few_voters(workload: &WorkloadStatus) -> Option<(Kind, String, String)> {
         return None;
     }
     let message = format!(
-        "workload {} would stop if one more host failed, since its lease needs the votes on {}",
+        "workload {} would stop if one more host failed, because its lease needs the voters on {} for quorum",
         workload.name,
         some(places)
     );

@@ -35,19 +35,18 @@ pub(super) async fn check(
     let what = http.map_or_else(|| format!("port {port}"), |http| format!("GET {}", http.path));
     let asking = async {
         let connected = replica.connect_for_check(node, "", port).await;
-        let mut tcp =
-            connected.map_err(|error| format!("127.0.0.1:{port} accepts no connection ({})", error.kind()))?;
+        let mut tcp = connected.map_err(|error| format!("cannot connect to 127.0.0.1:{port} ({})", error.kind()))?;
         let Some(http) = http else { return Ok((tcp, Ok(Pass::Plain))) };
-        let answer = ask(&mut tcp, http).await.ok_or_else(|| format!("{what} was closed without an answer"))?;
+        let answer = ask(&mut tcp, http).await.ok_or_else(|| format!("{what} was closed without a response"))?;
         let pass = if HealthCheck::is_redirect(&answer) { Pass::Redirect } else { Pass::Plain };
-        let origin = http.origin.as_ref().map(|origin| format!(", asked as {origin}")).unwrap_or_default();
-        let judged = HealthCheck::judge(&answer).map_err(|answered| format!("{what} answered {answered}{origin}"));
+        let origin = http.origin.as_ref().map(|origin| format!(", requested as {origin}")).unwrap_or_default();
+        let judged = HealthCheck::judge(&answer).map_err(|answered| format!("{what} responded {answered}{origin}"));
         Ok((tcp, judged.map(|()| pass)))
     };
     let asked: Result<(TcpStream, Result<Pass, String>), String> = tokio::select! {
         biased;
         asked = asking => asked,
-        () = sleep(&*node.clock, timeout) => Err(format!("{what} gave no answer within {} s", timeout.as_secs())),
+        () = sleep(&*node.clock, timeout) => Err(format!("{what} did not respond within {} s", timeout.as_secs())),
     };
     let (tcp, result) = match asked {
         Ok(answered) => answered,
@@ -108,7 +107,7 @@ pub(super) async fn find_unserved(
         let Some(tcp) = tcp else {
             let subject =
                 if service.is_empty() { "its container".to_owned() } else { format!("its service {service}") };
-            return Some(format!("{subject} does not serve at port {port}, to which an address leads"));
+            return Some(format!("{subject} is not serving on port {port}, which an address points to"));
         };
         tokio::select! {
             biased;

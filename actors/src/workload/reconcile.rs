@@ -321,7 +321,7 @@ impl Workloads {
             Ok(()) => {}
             // An actor that is still stopping keeps its ID briefly, so the start is retried later.
             Err(AddError::Taken { .. }) => self.has_skipped.store(true, Ordering::Relaxed),
-            Err(error) => tracing::error!(%workload, %error, "actor of the workload not started"),
+            Err(error) => tracing::error!(%workload, %error, "failed to start workload actor"),
         }
     }
 

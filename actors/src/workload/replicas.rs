@@ -393,8 +393,8 @@ impl Replicas {
         self.note_kill(workload, epoch, end.kill);
         let was_former = self.former(workload).is_some_and(|former| former.epoch == epoch);
         let ended = lock(&self.running).remove(workload, epoch);
-        let why = end.failure.as_deref().unwrap_or("it was told to");
-        tracing::info!(%workload, epoch = epoch.0, why, "a replica of the workload has stopped");
+        let why = end.failure.as_deref().unwrap_or("stop requested");
+        tracing::info!(%workload, epoch = epoch.0, why, "replica stopped");
         // A failure in the former slot is not recorded, because it would hide a failure of the newer version.
         if let Some(failure) = end.failure
             && !was_former
@@ -407,7 +407,7 @@ impl Replicas {
 
     fn note_kill(&self, workload: &Name, epoch: Epoch, kill: Option<StopKill>) {
         if let Some(kill) = kill {
-            tracing::warn!(%workload, epoch = epoch.0, "a replica of the workload did not stop by itself: {kill}");
+            tracing::warn!(%workload, epoch = epoch.0, "replica did not stop gracefully: {kill}");
         }
         // The kill of an unhealthy replica is not recorded, because its failed check explains more.
         let is_unhealthy = self.both(workload).iter().any(|replica| replica.epoch == epoch && replica.remedy.is_some());

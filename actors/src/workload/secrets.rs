@@ -23,7 +23,7 @@ fn decrypt(node: &NodeContext, version: Option<Version>, what: &str) -> Result<S
     let sealed = snapshot.as_ref().zip(version).and_then(|(held, at)| held.content.workloads.secrets.get(&at));
     let sealed = sealed.ok_or_else(|| format!("this node has not received {what}"))?;
     let key = node.keyring.get(sealed.key);
-    let key = key.ok_or_else(|| format!("no control node has given this node the key of {what}"))?;
+    let key = key.ok_or_else(|| format!("this node has not received the key for {what} from a control node"))?;
     key.open(&node.cluster, sealed).ok_or_else(|| format!("{what} is damaged"))
 }
 
@@ -32,7 +32,7 @@ fn decrypt(node: &NodeContext, version: Option<Version>, what: &str) -> Result<S
 /// # Errors
 /// Describes why this node cannot decrypt it.
 pub(super) fn definition(node: &NodeContext, program: &ProgramSpec) -> Result<Option<Definition>, String> {
-    let open = |version| decrypt(node, Some(version), "the definition of the containers");
+    let open = |version| decrypt(node, Some(version), "the container definition");
     Ok(program.definition().map(open).transpose()?.map(|value| Definition(value.expose().to_vec())))
 }
 

@@ -83,7 +83,8 @@ pub(super) async fn answer(
     request: SpareRequest,
 ) -> Result<SpareAnswer, String> {
     let voter = addresses::spare_voter(&node.registry, workload);
-    let (voter, absent) = voter.zip(absent(node, workload)).ok_or("this relay does not vote on its spares")?;
+    let (voter, absent) =
+        voter.zip(absent(node, workload)).ok_or("this relay does not vote on the workload's spares")?;
     let has_leader = has_leader(node);
     let answered = voter.ask(CALL_TIMEOUT, |reply| Event::Asked { reply, from, request, absent, has_leader }).await;
     answered.map_err(|error| error.to_string())
@@ -154,7 +155,7 @@ impl EffectHandler<SpareVoter> for SpareVoterHandler {
                 let workload = self.workload.clone();
                 let done = move |stored: Result<(), StoreError>| match stored {
                     Ok(()) => _ = back.send(Event::Stored { revision: votes.revision, answer }),
-                    Err(error) => back.fail(format!("a vote for a spare of {workload} was not stored: {error}")),
+                    Err(error) => back.fail(format!("failed to store a spare vote for {workload}: {error}")),
                 };
                 // An error is also passed to `done`.
                 let _ = self.node.store.write_when_possible(vec![write], Box::new(done));

@@ -42,7 +42,7 @@ mod unreached;
 
 /// Why a removed node can take nothing over.
 const REMOVED: &str =
-    "it was removed; any replica there stops within 11 min, if its host is off or learns of the removal";
+    "it was removed; any replica there stops within 11 min if its host is off or learns of the removal";
 
 /// Why a node with a full or broken disk is neither a spare nor a voter. It may still renew a vote from before, but its
 /// report does not tell that from one that waits for the disk, and the next change of the lease ends it.
@@ -79,7 +79,7 @@ fn describe_unconfirmed_lease(status: &WorkloadStatus) -> String {
     };
     let minutes = OUTLIVES_NODE.as_secs() / 60;
     format!(
-        "{limitation} for up to a minute, or {minutes} min if an earlier release has started the replica; to end that \
+        "{limitation} for up to a minute, or {minutes} min if an earlier release started the replica; to skip the \
          wait: postroad workload restart {}",
         status.name
     )
@@ -168,7 +168,7 @@ impl View<'_> {
         };
         status.reason = status.why(self.input.now).or_else(|| {
             let obstacle = self.planner.drain_obstacle(name, &|node| self.input.name(node))?;
-            Some(format!("its data has not left its drained node: {obstacle}"))
+            Some(format!("its data is still on a drained node: {obstacle}"))
         });
         if status.reason.is_none() && record.is_wanted() && record.unconfirmed().is_some() {
             status.reason = Some(describe_unconfirmed_lease(&status));
@@ -317,7 +317,7 @@ impl View<'_> {
         let obstacle = match is_host {
             None if !self.planner.agreed.nodes.contains_key(&node) => Some(REMOVED),
             None => Some("it is unreachable"),
-            Some(false) => Some("it runs no workloads: set run = \"on\" in [workload] of its postroad.toml"),
+            Some(false) => Some("it does not run workloads: set run = \"on\" in [workload] of its postroad.toml"),
             Some(true) if is_drained => Some("it is drained"),
             Some(true) if !self.can_write(node) => Some(UNWRITABLE),
             Some(true) => None,
@@ -351,7 +351,7 @@ impl View<'_> {
             None if !self.planner.agreed.nodes.contains_key(&voter.relay()) => Some("it was removed"),
             None => Some("it is unreachable"),
             Some(_) if !self.can_write(voter.relay()) => Some(UNWRITABLE),
-            Some(None) => Some("it does not know the workload yet"),
+            Some(None) => Some("it has not received the workload yet"),
             Some(Some(_)) => None,
         };
         let held = |vote: &&VoteReport| !vote.left.is_zero();

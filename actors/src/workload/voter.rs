@@ -72,7 +72,7 @@ impl VoterHandler {
             Ok(()) => {
                 let _ = voter.send(Event::Stored { number });
             }
-            Err(error) => voter.fail(format!("a promise for {workload} was not stored: {error}")),
+            Err(error) => voter.fail(format!("failed to store a promise for {workload}: {error}")),
         };
         // The result is ignored here, because `done` gets every error too.
         let _ = self.node.store.write_when_possible(vec![write], Box::new(done));
@@ -112,7 +112,7 @@ pub(super) async fn answer(voter: &Me, from: NodeId, kind: LeaseRequestKind) -> 
         }
         LeaseRequestKind::Spare(_) => return Ok(LeaseResponse::NotNow),
         LeaseRequestKind::Ask(_) | LeaseRequestKind::Ended(_) => {
-            return Err("a node may ask only about its own replicas".to_owned());
+            return Err("a node may only send requests about its own replicas".to_owned());
         }
     };
     answered.map_err(|error| error.to_string())

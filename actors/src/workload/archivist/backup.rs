@@ -79,8 +79,8 @@ impl ErrandRunner {
     fn end_backup(&self, result: BackupResult) -> ErrandState {
         let workload = &self.runner.workload;
         match &result {
-            Ok(made) => tracing::info!(%workload, snapshot = made.snapshot, "the workload is backed up"),
-            Err(error) => tracing::warn!(%workload, reason = error.reason, "the backup of the workload has failed"),
+            Ok(made) => tracing::info!(%workload, snapshot = made.snapshot, "workload backup completed"),
+            Err(error) => tracing::warn!(%workload, reason = error.reason, "workload backup failed"),
         }
         ErrandState::BackedUp(result)
     }
@@ -126,7 +126,7 @@ impl ErrandRunner {
         }
         let Err(error) = sent else { return true };
         let (_, reason) = trouble(&error);
-        tracing::info!(workload = %self.runner.workload, reason, "the standby has no fresh copy, so this host backs up");
+        tracing::info!(workload = %self.runner.workload, reason, "backing up here: the standby has no fresh copy");
         false
     }
 

@@ -49,14 +49,14 @@ impl ErrandRunner {
         self.runner.read_kept(&mut *self.runner.lock_site().await).await;
         match written {
             Ok(untouched) => {
-                tracing::info!(%workload, directory = order.directory, "a moment of the workload is restored");
+                tracing::info!(%workload, directory = order.directory, "workload restore completed");
                 ErrandState::Restored(Ok(Restored { untouched }))
             }
             // The files were restored and only freeing disk space failed, which the next cleanup retries.
             Err(_) if self.has_finished(id) => ErrandState::Restored(Ok(Restored::default())),
             Err(error) => {
                 let (_, reason) = trouble(&error);
-                tracing::warn!(%workload, reason, "the restore of the workload has failed");
+                tracing::warn!(%workload, reason, "workload restore failed");
                 ErrandState::Restored(Err(reason))
             }
         }
@@ -183,7 +183,7 @@ impl ErrandRunner {
         self.writers.wait_for_keepers().await.map_err(Error::Failed)?;
         self.announce(ErrandState::Verified);
 
-        writing_allowed.await.map_err(|_| Error::Failed("the restore was given up".to_owned()))?;
+        writing_allowed.await.map_err(|_| Error::Failed("the restore was aborted".to_owned()))?;
         self.writers.shut_gate_and_wait().await.map_err(Error::Failed)?;
         self.announce(ErrandState::Writing);
         let files = self.open_stopped_data().await?;

@@ -141,7 +141,7 @@ impl OpenRepository {
         };
         if let Err(error) = self.locate(&mut damage).await {
             damage.is_located = false;
-            tracing::warn!(reason = error.reason, "could not find out which backups are damaged");
+            tracing::warn!(reason = error.reason, "could not determine which backups are damaged");
         }
         CheckOutcome::Damaged(damage)
     }

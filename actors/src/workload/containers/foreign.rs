@@ -72,7 +72,7 @@ impl<'a> Guard<'a> {
             for container in found.iter().filter(|container| container.state != ForeignState::Blocked) {
                 if let Err(error) = self.block(&*engine, container).await {
                     let workload = &self.replica.id.workload;
-                    tracing::debug!(%workload, container = container.name, %error, "the container was not blocked");
+                    tracing::debug!(%workload, container = container.name, %error, "failed to block container");
                 }
             }
             found = self.list(&*engine, &query).await?;

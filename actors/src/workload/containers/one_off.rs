@@ -50,7 +50,7 @@ impl ReplicaHandle for Keeper {
     }
 
     fn reload(&self, _signal: ProcessSignal) -> OutcomeFuture {
-        Box::pin(ready(Err("a one-off is not reloaded".to_owned())))
+        Box::pin(ready(Err("a one-off command cannot be reloaded".to_owned())))
     }
 
     fn freeze(&self, at_most: Duration) -> OutcomeFuture {
@@ -92,7 +92,7 @@ pub(super) async fn open(
     let subject = FenceSubject::Gated { cgroup_driver, limits: own.program.limits, secrets: own.secrets.clone() };
     let is_tied = own.program.containers.as_ref().is_none_or(|spec| !spec.is_untied);
     let opened = host.fence.open(FenceStart { replica: id.clone(), deadline: own.deadline, is_tied, subject }).await;
-    let fence = opened.map_err(|end| end.failure.unwrap_or_else(|| "the lease ends too soon".to_owned()))?;
+    let fence = opened.map_err(|end| end.failure.unwrap_or_else(|| "the lease expires too soon".to_owned()))?;
     let network = host.engine.network(&id);
     let (keeper, removal) = register(&host, id, Arc::clone(&fence), Arc::clone(&network));
     let plan = launch::plan(own.workload, own.program, &own.setup);

@@ -66,11 +66,11 @@ pub(super) async fn disarm(host: &Host, workload: &Name, original: &Original) ->
     for Container { name, state, restart_policy, .. } in &containers {
         if let ContainerState::Other(state) = state {
             return Err(EngineError::unavailable(format!(
-                "the container {name} is {state}, and must run or stop first"
+                "container {name} is {state}, but must be running or stopped"
             )));
         }
         if restart_policy != NO_RESTART {
-            return Err(EngineError::unavailable(format!("the container {name} has kept its restart policy")));
+            return Err(EngineError::unavailable(format!("container {name} still has its restart policy")));
         }
     }
     Ok(containers)
@@ -116,7 +116,7 @@ async fn keep(
         }
         host.engine.stop(container.id.clone()).await?;
         if !host.known(workload, |known| known.is_winding_down) {
-            tracing::warn!(%workload, container = container.name, "stopped the original, which was started again");
+            tracing::warn!(%workload, container = container.name, "stopped the original because it was restarted");
             host.known(workload, |known| known.stopped_again = Some(host.clock.now()));
         }
     }
@@ -128,7 +128,7 @@ async fn keep(
     let stopped_again = host.known(workload, |known| known.stopped_again);
     let restarted = stopped_again.filter(|at| host.clock.now().duration_since(*at) < CONFLICT_SHOWN_FOR).map(|_| {
         format!(
-            "the original {} was started outside Postroad, and has been stopped again. To get it back: postroad \
+            "the original {} was started outside Postroad and has been stopped again. To get it back: postroad \
              workload disable {workload}",
             original.name
         )
@@ -148,7 +148,7 @@ async fn seal(host: &Host, workload: &Name) -> Result<(), String> {
     };
     match host.within(SEAL_WITHIN, host.insist(attempt)).await {
         Some(()) => Ok(()),
-        None => attempt().await.map_err(|why| format!("the original could be started again: {why}")),
+        None => attempt().await.map_err(|why| format!("cannot prevent the original from being restarted: {why}")),
     }
 }
 
@@ -201,7 +201,7 @@ async fn stop_newcomers(host: &Host, workload: &Name, original: &Original) -> Re
     Ok((!names.is_empty()).then(|| {
         let names = names.join(" ");
         format!(
-            "a container was started outside Postroad in the original's place, and has been stopped. Remove it on its \
+            "a container was started outside Postroad in place of the original and has been stopped. Remove it on its \
              host: docker rm {names}"
         )
     }))
@@ -232,7 +232,7 @@ async fn give_back(
             replica.change(|state| state.is_detached = false);
             let has_ended = replica.state().ended().is_some();
             host.known(workload, |known| known.is_winding_down |= has_ended);
-            return Err(EngineError::unavailable(format!("the original's keeper has not let go of it: {why}")));
+            return Err(EngineError::unavailable(format!("the keeper has not released the original: {why}")));
         }
         let ended = host.within(DETACH_WITHIN, replica.ended()).await;
         ended.ok_or_else(|| EngineError::unavailable("the original's keeper has not exited yet"))?;
@@ -280,7 +280,7 @@ async fn reload_proxies(host: &Host, workload: &Name, original: &Original) -> Re
     let reloaded = running.iter().map(|container| container.id.clone()).collect_set();
     let network = host.engine.network(&ReplicaId::lasting(workload.clone()));
     if let Err(error) = network.announce(Announcement { running, reloaded, ..Announcement::default() }).await {
-        tracing::warn!(%workload, %error, "a service of the original may not know where the others are");
+        tracing::warn!(%workload, %error, "failed to update service discovery for the original");
     }
     host.known(workload, |known| known.was_restarted = false);
     Ok(())
@@ -307,7 +307,7 @@ async fn start_in_order(host: &Host, original: &Original) -> Result<(), EngineEr
                 started.insert(container.id.clone());
             }
             (None, Some(first)) => {
-                return Err(EngineError::unavailable(format!("{} waits for the services that it needs", first.name)));
+                return Err(EngineError::unavailable(format!("{} is waiting for its dependencies", first.name)));
             }
             (None, None) => return Ok(()),
         }

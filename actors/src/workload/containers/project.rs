@@ -39,7 +39,10 @@ impl Replica {
     }
 
     fn planned_services(&self, plan: &ContainerPlan) -> Result<Vec<Service>, EngineError> {
-        let engine = self.engine.projects().ok_or_else(|| EngineError::refused("the engine runs no projects"))?;
+        let engine = self
+            .engine
+            .projects()
+            .ok_or_else(|| EngineError::refused("the engine does not support Compose projects"))?;
         engine.services(plan)
     }
 

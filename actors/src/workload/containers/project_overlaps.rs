@@ -24,7 +24,7 @@ pub(super) async fn announce(host: &Host, replica: &Replica, announcement: Annou
     let content = announcement.content.clone();
     let outcome = replica.network.announce(announcement).await.map_err(|error| error.message);
     if let Err(error) = &outcome {
-        tracing::warn!(workload = %replica.id.workload, error, "a service may not know where the others are");
+        tracing::warn!(workload = %replica.id.workload, error, "failed to update service discovery");
     }
     replica.with_project(|project| project.services.note_announced(host.clock.now(), content, &outcome));
 }

@@ -221,7 +221,7 @@ impl ReplicaHandle for Replica {
         let mut unfrozen = self.state().containers.clone();
         unfrozen.retain(|container| held.originals.contains(&container.id) && !held.running.contains(&container.id));
         self.state().unfrozen = unfrozen;
-        Box::pin(async move { keeper.ok_or("the replica is just starting")?.freeze(at_most).await })
+        Box::pin(async move { keeper.ok_or("the replica is still starting")?.freeze(at_most).await })
     }
 
     /// A freeze does not cover a stopped original, so the freeze is invalid if that original was started in the
@@ -268,7 +268,9 @@ impl ContainerHandle for Replica {
         }
         if has_started {
             // A rediscovered replica may be healthy, so an empty list would mislead its checker.
-            return Box::pin(ready(Err(EngineError::unavailable("the engine has not described the replica yet"))));
+            return Box::pin(ready(Err(EngineError::unavailable(
+                "the engine has not reported the replica's state yet",
+            ))));
         }
         Box::pin(ready(Ok(Vec::new())))
     }

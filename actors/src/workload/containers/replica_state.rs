@@ -213,13 +213,13 @@ fn no_such_service(wanted: &str, running: &[&Container]) -> String {
     let mut services: Vec<&str> = running.iter().map(|container| container.service.as_str()).collect();
     services.retain(|service| !service.is_empty());
     if services.is_empty() {
-        return "the workload is a single container, and has no services".to_owned();
+        return "the workload is a single container and has no services".to_owned();
     }
     let services = services.join(", ");
     if wanted.is_empty() {
-        return format!("the project has several services, so name one of {services}");
+        return format!("the project has multiple services; specify one of {services}");
     }
-    format!("no service {wanted} runs in the project, which has {services}")
+    format!("service {wanted} is not running; the project's running services are {services}")
 }
 
 #[cfg(test)]

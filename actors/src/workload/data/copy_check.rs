@@ -41,7 +41,7 @@ async fn check(runner: &JobRunner, custodian: &Handle<Custodian>) {
             let is_news = set_missing(runner, Some(generation));
             if is_news {
                 let (kind, reason) = trouble(&error);
-                tracing::warn!(workload = %runner.workload, reason, "this host's copy of the data is gone");
+                tracing::warn!(workload = %runner.workload, reason, "this host's copy of the data is missing");
                 let _ = custodian.send(Event::CheckFailed { kind, reason });
             }
         }

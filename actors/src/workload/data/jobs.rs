@@ -224,7 +224,7 @@ impl JobRunner {
     async fn receive_copy(&self, site: &mut Site, view: &DataView) -> Result<Record, Error> {
         let arrival = self.custody.state().arrival.take();
         let Some(Arrival { mut stream, back }) = arrival else {
-            return Err(Error::Failed("the owner has hung up".to_owned()));
+            return Err(Error::Failed("the owner closed the connection".to_owned()));
         };
         let data = match self.open_data(view, DataPurpose::Receive).await {
             Ok(data) => data,
@@ -250,7 +250,7 @@ impl JobRunner {
         if let Err(error) = self.send_copy(site, view, transfer, writers, Ending::Freeze).await {
             let workload = &self.workload;
             let (_, reason) = trouble(&error);
-            tracing::info!(%workload, reason, "the move goes on without a copy before it");
+            tracing::info!(%workload, reason, "continuing the move without a preliminary copy");
         }
     }
 
@@ -308,9 +308,9 @@ impl JobRunner {
         match job {
             Job::ReadRecord | Job::ConfirmOwner { .. } | Job::StandBy { sent_for_move: None, .. } => {}
             Job::Send(Transfer { for_move: None, .. }) | Job::Receive { .. } => {
-                tracing::debug!(%workload, ?job, "a copy of the workload's data is complete");
+                tracing::debug!(%workload, ?job, "data copy completed");
             }
-            _ => tracing::info!(%workload, ?job, "this host's part in the workload's data has changed"),
+            _ => tracing::info!(%workload, ?job, "this host's role for the workload's data changed"),
         }
     }
 
@@ -319,7 +319,7 @@ impl JobRunner {
         let workload = &self.workload;
         let is_known = self.custody.state().standing.trouble.as_ref().is_some_and(|known| known.reason == reason);
         if !is_known {
-            tracing::warn!(%workload, ?job, reason, "a job on the workload's data has failed");
+            tracing::warn!(%workload, ?job, reason, "data job failed");
         }
     }
 }
@@ -335,7 +335,7 @@ async fn stop_for_move(
     wait_for_one_offs(&writers, &custodian).await?;
     let _ = custodian.send(Event::AwaitsStop);
     if rest_allowed.await.is_err() {
-        return Err("the move was given up".to_owned());
+        return Err("the move was aborted".to_owned());
     }
     writers.shut_gate_and_wait().await
 }

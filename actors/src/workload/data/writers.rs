@@ -128,7 +128,7 @@ impl Shared {
         let mut keepers: Vec<Keeper> = replicas.into_iter().map(|replica| replica.handle).collect();
         keepers.retain(|keeper| !has_ended(keeper));
         if self.may_original_write_without_keeper() {
-            return Err("the workload's original is not in Postroad's hands, and may be writing".to_owned());
+            return Err("the workload's original is not under Postroad's control and may be writing".to_owned());
         }
         keepers.extend(self.one_off_keepers());
         Ok(keepers)
@@ -203,7 +203,7 @@ impl Shared {
         // The thaw fails for a writer that exited during the pause, so only new writers remain to be ruled out.
         let pauses = pauses?;
         if self.has_writer_started_since(&freeze)? {
-            return Err("a process of the workload has started during the pause".to_owned());
+            return Err("a process of the workload started during the pause".to_owned());
         }
         Ok(pauses.into_iter().max().unwrap_or_default())
     }

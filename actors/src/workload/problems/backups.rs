@@ -53,7 +53,7 @@ fn subject(workload: Option<&Name>) -> String {
 
 fn failed(backup: &BackupStatus, workload: Option<&Name>) -> Option<Finding> {
     let failure = backup.failure.as_ref()?;
-    let message = format!("the backup of {} has failed on {}: {}", subject(workload), failure.node, failure.reason);
+    let message = format!("the backup of {} failed on {}: {}", subject(workload), failure.node, failure.reason);
     Some((at_once(Severity::AtRisk, "BACKUP_FAILED").since(failure.ended), message, backup.remedy(workload)?))
 }
 
@@ -75,12 +75,12 @@ fn stale(backup: &BackupStatus, workload: Option<&Name>) -> Option<Finding> {
     }
     let mut message = match &backup.last {
         Some(last) => format!("the last backup of {subject} is {} old", last.age()),
-        None => format!("{subject} should be backed up every night, and has no backup yet"),
+        None => format!("{subject} is scheduled for nightly backups, but has no backup yet"),
     };
     if let Some(obstacle) = &backup.obstacle {
-        message = format!("{message}; none begins, since {obstacle}");
+        message = format!("{message}; a new backup cannot start because {obstacle}");
     }
-    let hint = "See what the backups wait for, or why they fail: postroad backups list".to_owned();
+    let hint = "See why backups are waiting or failing: postroad backups list".to_owned();
     Some((lasting(Severity::AtRisk, "BACKUP_STALE"), message, hint))
 }
 
@@ -92,15 +92,16 @@ fn deleted_data(workload: &WorkloadStatus) -> Option<Finding> {
     let node = copy.node.as_ref()?;
     let id = &copy.id;
     let message = format!(
-        "most of the data of workload {name} was deleted, so {node} holds its copy from before that, which is {} old",
+        "most of the data of workload {name} was deleted. {node} is holding a copy from before the deletion, which is \
+         {} old",
         copy.age()
     );
     let first = if workload.when_deletion_was_undone(copy.taken, copy.taken).is_some() {
-        "The data was restored from before the deletion, and the copy is still held".to_owned()
+        "The data was restored to a point before the deletion, and the copy is still held".to_owned()
     } else {
-        format!("To return to that copy: postroad workload restore {name} --at {id}")
+        format!("To restore that copy: postroad workload restore {name} --at {id}")
     };
-    let hint = format!("{first}; once you no longer need it: postroad workload data {name} --release");
+    let hint = format!("{first}. When you no longer need it: postroad workload data {name} --release");
     Some((at_once(Severity::AtRisk, "WORKLOAD_DATA_DELETED"), message, hint))
 }
 
@@ -159,7 +160,7 @@ fn no_space_for_restore(workload: &WorkloadStatus) -> Option<Finding> {
     let missing = format::bytes(*missing_bytes);
     let message =
         format!("a restore of workload {name} may fail, because {node} needs up to {missing} more disk space");
-    let hint = format!("Free that much on the disk of the node's data directory on {node}, or enlarge that disk");
+    let hint = format!("Free that much space on the disk that holds the data directory of {node}, or enlarge the disk");
     Some((lasting(Severity::AtRisk, "WORKLOAD_RESTORE_NO_SPACE"), message, hint))
 }
 
@@ -167,13 +168,10 @@ fn half_restored(workload: &WorkloadStatus) -> Option<Finding> {
     let name = &workload.name;
     let CleanupStatus { node, failure, .. } = workload.half_restored()?;
     let cause = failure.as_ref().map(|failure| format!(": {failure}")).unwrap_or_default();
-    let message = format!(
-        "a restore of workload {name} was interrupted, and nothing starts until {node} has put the earlier files \
-         back{cause}"
-    );
+    let message = format!("workload {name} cannot start until {node} has rolled back an interrupted restore{cause}");
     let hint = format!(
-        "{node} keeps trying by itself, so mend what keeps it from that; or restore a moment anew: postroad workload \
-         restore {name}"
+        "{node} retries automatically, so fix what is blocking it. Alternatively, start a new restore: postroad \
+         workload restore {name}"
     );
     Some((lasting(Severity::Failing, "WORKLOAD_HALF_RESTORED"), message, hint))
 }
@@ -183,6 +181,6 @@ fn failed_cleanup(workload: &WorkloadStatus) -> Option<Finding> {
     let CleanupStatus { node, failure, .. } = workload.cleanups.iter().find(|cleanup| !cleanup.is_half_restored)?;
     let failure = failure.as_ref()?;
     let message = format!("{node} cannot delete released copies or scratch files of workload {name}: {failure}");
-    let hint = format!("Check the disk of the data directory on {node}, which tries again every minute");
+    let hint = format!("Check the disk that holds the data directory of {node}. The cleanup is retried every minute");
     Some((lasting(Severity::AtRisk, "WORKLOAD_CLEANUP_FAILED"), message, hint))
 }

@@ -54,7 +54,7 @@ mod tests {
         let workloads: [WorkloadStatus; 1] = [serde_json::from_value(status).unwrap()];
         let ages = ProblemAges::default();
         let link = "pg_wal in /srv/db is a symbolic link to /mnt/wal";
-        let mount = "its standby b could not start it after a promotion: the copy lacks /srv/new";
+        let mount = "its standby b would not be able to start it after a promotion: the copy is missing /srv/new";
         for (seconds, expected) in [(0, vec![]), (59, vec![link]), (60, vec![link, mount])] {
             let now = WallTime(seconds * 1_000);
             let mut collector = ProblemCollector::new(&ages, now);

@@ -40,7 +40,9 @@ impl Replicas {
         });
         let custodian = addresses::custodian(&self.node.registry, workload).filter(|_| is_owner);
         let (Some(custodian), Some(custody)) = (custodian, self.custody(workload)) else {
-            return self.close(stream, Some(Error::Failed("the other host expects no copy yet".to_owned()))).await;
+            return self
+                .close(stream, Some(Error::Failed("the other host is not expecting a copy yet".to_owned())))
+                .await;
         };
         let (back, mut returned) = oneshot::channel();
         custody.state().arrival = Some(Arrival { stream, back });
@@ -82,9 +84,9 @@ impl Replicas {
 fn not_ready(custody: &Custody) -> Error {
     let is_backing_up = custody.state().errand.as_ref().is_some_and(|errand| errand.state == ErrandState::Uploading);
     let why = if is_backing_up {
-        "the standby is backing up its copy, and takes the next one afterwards"
+        "the standby is backing up its copy and will accept the next copy afterward"
     } else {
-        "the other host is not ready to take a copy"
+        "the other host is not ready to receive a copy"
     };
     Error::Failed(why.to_owned())
 }

@@ -21,7 +21,7 @@ impl Replicas {
     ) -> CommandFuture<StartedCommand> {
         match self.shown(workload) {
             Some(replica) => replica.handle.start_command(request),
-            None => Box::pin(ready(Err(format!("no replica of {workload} runs on this node")))),
+            None => Box::pin(ready(Err(format!("no replica of {workload} is running on this node")))),
         }
     }
 

@@ -86,7 +86,7 @@ impl Replicas {
             return Ok(ContainerSetup::default());
         }
         if self.driver().is_none() {
-            return Err("this host's configuration names no container engine".to_owned());
+            return Err("no container engine is configured on this host".to_owned());
         }
         let setup = self.setup(&accepted.content.workloads, workload, &replica.program)?;
         if setup.original.as_ref().is_some_and(|original| matches!(original.order, OriginalOrder::GiveBack { .. })) {

@@ -56,7 +56,7 @@ impl GateState {
             return Self::Barred(reason);
         }
         if state.kept.is_half_restored {
-            return Self::Barred("a restore has written only a part of the workload's data");
+            return Self::Barred("the workload's data is only partially restored");
         }
         if state.holds > 0 {
             return Self::Held;
@@ -176,7 +176,7 @@ impl Replicas {
         match self.gate_state(workload, &state, state.root_check) {
             GateState::Open => state.issue_pass(),
             GateState::Barred(reason) => return Err(reason),
-            GateState::Held => return Err("a move or a restore has the workload's data to itself"),
+            GateState::Held => return Err("the workload's data is locked by a move or a restore"),
         }
         drop(state);
         Ok(Pass { custody: Some(custody) })

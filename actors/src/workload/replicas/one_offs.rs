@@ -115,14 +115,16 @@ impl Replicas {
     /// Starts a keeper for a one-off. The caller starts the command, and stops the keeper afterward.
     pub(in crate::workload) async fn open_one_off(&self, workload: &Name, wanted: Wanted) -> Result<OneOff, String> {
         let Wanted { purpose, program, links, request, beside, deadline, is_broken_off } = wanted;
-        let runner = self.runner.as_ref().filter(|runner| runner.is_host()).ok_or("this host runs no workloads")?;
+        let runner =
+            self.runner.as_ref().filter(|runner| runner.is_host()).ok_or("this host does not run workloads")?;
         if self.is_stopping.load(Ordering::Relaxed) {
             return Err("this node is stopping".to_owned());
         }
         let mut neighbors = Vec::new();
         if program.workload_kind().has_services() {
             let containers = beside.as_ref().and_then(|replica| replica.handle.containers());
-            neighbors = containers.ok_or("the project does not run")?.inspect().await.map_err(|error| error.message)?;
+            neighbors =
+                containers.ok_or("the project is not running")?.inspect().await.map_err(|error| error.message)?;
             if neighbors.is_empty() {
                 return Err("the project's services have not started yet".to_owned());
             }
@@ -132,11 +134,11 @@ impl Replicas {
         let (own, deadline) = {
             let mut all = lock(&self.one_offs);
             if purpose == Purpose::Run && all.live().iter().filter(|kept| kept.purpose == purpose).count() >= RUNS_MAX {
-                return Err(format!("this node runs {RUNS_MAX} one-off commands already"));
+                return Err(format!("this node is already running {RUNS_MAX} one-off commands"));
             }
             (all.next_epoch(), deadline.or_else(|| all.deadlines.get(workload).copied()))
         };
-        let deadline = deadline.ok_or("no majority of the relays has renewed the replica's lease yet")?;
+        let deadline = deadline.ok_or("a quorum of relays has not renewed the replica's lease yet")?;
         let view = ReplicaView { program, links, ..ReplicaView::default() };
         let secrets = secrets::open(&self.node, &view.program)?;
         let setup = self.start_setup(workload, &view)?;
@@ -168,7 +170,7 @@ impl Replicas {
         let has_lease = self.get(workload).is_some_and(|replica| !is_distant(replica.until, now));
         if needs_lease && has_lease && is_distant(until, now) {
             opened.keeper.order(Order::Kill);
-            return Err("the workload has got a lease during the start, so try again".to_owned());
+            return Err("the workload acquired a lease while the command was starting; try again".to_owned());
         }
         let keeper = Arc::clone(&opened.keeper);
         all.kept.push(Kept { workload: workload.clone(), purpose, beside, until, is_broken_off, keeper });

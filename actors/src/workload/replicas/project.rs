@@ -148,7 +148,7 @@ impl Replicas {
         let rules = self.overlap_rules(&replica, wanted, placed);
         if !is_outdated {
             if let Err(error) = plan.and_then(|plan| project.set_plan(plan, rules).map_err(|error| error.message)) {
-                tracing::warn!(%workload, error, "its services cannot be restarted");
+                tracing::warn!(%workload, error, "cannot restart the replica's services");
             }
             return false;
         }
@@ -164,12 +164,12 @@ impl Replicas {
             Ok(replaces_main) => present.begin_run(took_work && !replaces_main),
             Err(error) => {
                 drop(running);
-                tracing::warn!(%workload, error, "the services cannot be updated, so the whole replica is replaced");
+                tracing::warn!(%workload, error, "replacing the entire replica because its services cannot be updated");
                 self.stop_when_quiet(workload, &replica);
                 return false;
             }
         }
-        tracing::info!(%workload, epoch = epoch.0, "updating the services of the replica that have changed");
+        tracing::info!(%workload, epoch = epoch.0, "updating the replica's changed services");
         containers.set_program(&wanted.program);
         present.version = wanted.version;
         present.confirmation = Confirmation::of_update(wanted.prove_after_seconds.is_some());

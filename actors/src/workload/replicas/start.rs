@@ -107,7 +107,7 @@ impl Replicas {
         let has_lease = self.node.snapshot().is_none_or(|known| project::has_lease(&known.content.workloads, workload));
         let timing = project::timing(&replica, has_lease);
 
-        tracing::info!(%workload, epoch = epoch.0, "starting a replica of the workload");
+        tracing::info!(%workload, epoch = epoch.0, "starting replica");
         let handle = match (secrets::open(&self.node, &replica.program), self.start_setup(workload, &replica)) {
             (Ok(secrets), Ok(setup)) => {
                 let program = replica.program.clone();

@@ -153,7 +153,7 @@ impl Routing {
             biased;
             stream = self.open_stream(*own, Tried::Last(&nobody), backend) => stream.map_err(|error| error.message)?,
             () = sleep(clock, REACHED_WITHIN) => {
-                let what = if own.leads_to_replica() { "no replica is" } else { "the link's target is not" };
+                let what = if own.leads_to_replica() { "no replica was" } else { "the link's target was not" };
                 return Err(format!("{what} reached within {} s", REACHED_WITHIN.as_secs()));
             }
         };
@@ -163,9 +163,9 @@ impl Routing {
             ReplicaProtocol::H2c => Ok(()),
             ReplicaProtocol::Auto => tokio::select! {
                 biased;
-                verdict = ask(&mut stream, address) => verdict.unwrap_or_else(|| Err("it gives no valid answer".into())),
+                verdict = ask(&mut stream, address) => verdict.unwrap_or_else(|| Err("invalid response".into())),
                 () = sleep(clock, ANSWERED_WITHIN) => {
-                    return Err(format!("it does not answer within {} s", ANSWERED_WITHIN.as_secs()));
+                    return Err(format!("it did not respond within {} s", ANSWERED_WITHIN.as_secs()));
                 }
             },
         };

@@ -89,7 +89,7 @@ pub(super) async fn carry(
     };
     let Some((node, reached)) = reached else {
         tcp.write.reset();
-        return Err(format!("no node runs {}; see why: postroad workload show {0}", own.name));
+        return Err(format!("{} is not running on any node; see why: postroad workload show {0}", own.name));
     };
     let _counted = routing.loads.count(own.id, node);
     match reached {

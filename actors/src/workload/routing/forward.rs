@@ -267,7 +267,7 @@ impl<H: Reusable> Forwarder<H> {
         match connected {
             Some(Ok(stream)) => Ok(stream),
             Some(Err(refusal)) => Err(refusal.message),
-            None => Err("nothing has served since an earlier request waited in vain".to_owned()),
+            None => Err("nothing has been available since an earlier request timed out".to_owned()),
         }
     }
 

@@ -96,7 +96,7 @@ impl Peers {
         tokio::select! {
             biased;
             stream = opening => Ok(stream),
-            () = sleep(&*node.clock, OPEN_TIMEOUT) => Err("the node that gets the copy is unreachable".to_owned()),
+            () = sleep(&*node.clock, OPEN_TIMEOUT) => Err("the node that receives the copy is unreachable".to_owned()),
         }
     }
 
@@ -167,14 +167,14 @@ impl ImagePeers for Gateway {
                 return Err(io::Error::other("this node is stopping"));
             };
             let Some(link) = carrier.image_links(&workload).remove(&source) else {
-                return Err(io::Error::other("this node has no link to it for images"));
+                return Err(io::Error::other("this node has no link to it for image transfers"));
             };
             let opened = tokio::select! {
                 biased;
                 opened = carrier.open_images(link) => opened,
                 () = sleep(&*node.clock, OPEN_TIMEOUT) => None,
             };
-            opened.ok_or_else(|| io::Error::other("it is unreachable, or has refused the connection"))
+            opened.ok_or_else(|| io::Error::other("it is unreachable or refused the connection"))
         })
     }
 }

@@ -11,8 +11,8 @@ use postroad_runtime::locks::lock;
 pub const REQUEST_BOUNDS_MS: [u64; 10] = [5, 10, 25, 50, 100, 250, 500, 1_000, 5_000, 30_000];
 
 /// The reason why a node without a configured HTTP port accepts no requests.
-const NO_HTTP: &str =
-    "this host accepts no HTTP requests: set listen in [http] of its postroad.toml, and run postroad node reload there";
+const NO_HTTP: &str = "this host does not accept HTTP requests: set listen in [http] of its postroad.toml, then run \
+                       postroad node reload there";
 
 /// Request statistics. There is one entry per replica and status class, so a few hundred in total.
 #[derive(Debug)]

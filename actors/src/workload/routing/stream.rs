@@ -72,7 +72,7 @@ pub struct ReplicaStream {
 const NOT_FORWARDED: &str = "this node no longer forwards connections to the workload or link";
 
 fn absent(what: &str) -> Refusal {
-    Refusal::new(code::PATH_ABSENT, what, "See what is wrong: postroad status")
+    Refusal::new(code::PATH_ABSENT, what, "For details, run: postroad status")
 }
 
 impl Routing {
@@ -119,10 +119,10 @@ impl Routing {
         stream.ok_or_else(|| {
             absent(&match self.links.own_link(own) {
                 Some(link) if requests_for.is_some_and(|backend| backend != BackendId::MAIN) => {
-                    format!("no replica of {} accepts at the service and the port of this address", link.name)
+                    format!("no replica of {} accepts connections on the service and port of this address", link.name)
                 }
-                Some(link) if own.leads_to_replica() => format!("no node runs {} now", link.name),
-                Some(link) => format!("the target of link {} is not reached", link.name),
+                Some(link) if own.leads_to_replica() => format!("{} is not running on any node", link.name),
+                Some(link) => format!("the target of link {} is unreachable", link.name),
                 None => NOT_FORWARDED.to_owned(),
             })
         })
@@ -140,7 +140,7 @@ impl Routing {
         let link = link.ok_or_else(|| absent(NOT_FORWARDED))?;
         let counters = Arc::new(FlowCounters::new(self.node.clock.clone()));
         let flow = Arc::clone(&self.links).begin_flow(own, &counters).ok_or_else(|| {
-            Refusal::new(code::TOO_MANY, "too many connections are open on this node", "Wait a moment")
+            Refusal::new(code::TOO_MANY, "too many connections are open on this node", "Try again shortly")
         })?;
         let served_before = self.serving(&link.name, backend);
         let reached = if own.leads_to_replica() {
@@ -196,7 +196,7 @@ impl Routing {
 
     /// Whether a replica has pending requests from this node, and has not responded to any of them recently.
     #[deprecated(
-        note = "a slow replica keeps its requests, and the choice of a replica for a new one knows who is silent"
+        note = "a slow replica keeps its requests, and replica selection already accounts for unresponsive replicas"
     )]
     pub fn is_silent(&self, own: LinkId, node: NodeId) -> bool {
         self.loads.get(own).get(&node).is_some_and(|load| load.is_silent(self.node.now()))

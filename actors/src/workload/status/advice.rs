@@ -11,14 +11,15 @@ impl View<'_> {
     /// `setup` and `node add` make every host after the third a plain node, so the advice starts with those nodes.
     pub(super) fn way_to_voters_off_control(&self) -> String {
         if self.planner.could_vote_without_control() {
-            return "its votes move to other relays within minutes, while its node reaches all of them".to_owned();
+            return "its votes will move to other relays within minutes, as long as its node can reach all of them"
+                .to_owned();
         }
         let relays = self.input.agreed.as_ref().map(|state| state.relays()).unwrap_or_default();
         let missing =
             RELAYS_NEEDED.saturating_sub(relays.keys().filter(|id| !self.planner.is_on_control(**id)).count());
         if missing == 0 {
-            return "two relays off the control nodes must be ready, and share no host, power or network: postroad \
-                    relay list"
+            return "two relays that are not on control nodes must be ready, and must not share a host, power or \
+                    network: postroad relay list"
                 .to_owned();
         }
         let mut steps = Vec::new();
@@ -30,9 +31,10 @@ impl View<'_> {
             }
         }
         if steps.len() < missing {
-            return "to outlive them it needs relays on two other hosts, so add a host first: postroad node add TARGET"
+            return "to survive their loss it needs relays on two other hosts, so add a host first: postroad node add \
+                    TARGET"
                 .to_owned();
         }
-        format!("to outlive them it needs relays on two other hosts: {}", steps.join("; "))
+        format!("to survive their loss it needs relays on two other hosts: {}", steps.join("; "))
     }
 }

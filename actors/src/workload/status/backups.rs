@@ -145,7 +145,7 @@ fn describe_held(held: &HeldBackup, now: WallTime) -> HeldBackupStatus {
                 size(after)
             )
         }
-        DataLoss::SetBack => "its host's disk returned to an earlier state".to_owned(),
+        DataLoss::SetBack => "its host's disk was rolled back to an earlier state".to_owned(),
     };
     HeldBackupStatus {
         snapshot: held.backup.snapshot.clone(),
@@ -163,9 +163,9 @@ fn obstacle(record: &WorkloadRecord) -> Option<&'static str> {
     if record.restores.current.is_some() {
         Some("it is being restored")
     } else if ownership.is_some_and(|ownership| ownership.change.is_some()) {
-        Some("its data is passing to another node")
+        Some("its data is being transferred to another node")
     } else if ownership.is_some_and(|ownership| ownership.is_doubted) {
-        Some("its hosts have not shown yet who owns its data")
+        Some("the owner of its data has not been determined yet")
     } else if record.awaits_images_of_rollout() || record.awaits_end_of_update() {
         Some("it is being updated")
     } else if record.backup_host().is_some() {
@@ -173,6 +173,6 @@ fn obstacle(record: &WorkloadRecord) -> Option<&'static str> {
     } else if record.has_data() {
         Some("the node that had its data was removed")
     } else {
-        Some("no node has been chosen for its images yet")
+        Some("no node has been chosen to back up its images yet")
     }
 }

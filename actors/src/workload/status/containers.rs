@@ -44,9 +44,9 @@ pub(super) fn unprepared(
         (None, Some(problem)) => (quoted(problem), true),
         (None, None) => match report.prepared(name, record, revision) {
             Some(Prepared::Ready) => return None,
-            None | Some(Prepared::Working) => ("it is getting the images".to_owned(), true),
+            None | Some(Prepared::Working) => ("it is fetching the images".to_owned(), true),
             Some(Prepared::Delayed { reason }) => (format!("it is still preparing: {}", quoted(reason)), true),
-            Some(Prepared::Failed { reason }) => (format!("it could not prepare: {}", quoted(reason)), false),
+            Some(Prepared::Failed { reason }) => (format!("it failed to prepare: {}", quoted(reason)), false),
         },
     };
     let error = report.engine_problem().or_else(|| report.prepared(name, record, revision)?.reason());

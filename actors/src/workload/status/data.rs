@@ -192,7 +192,7 @@ impl Data<'_> {
         let is_move = matches!(change.step, ChangeStep::Copying | ChangeStep::Stopping);
         let mut needed = [change.to].into_iter().chain(is_move.then_some(self.ownership.owner));
         if !input.knows_fleet() {
-            return "the leader was not reached".to_owned();
+            return "the leader is unreachable".to_owned();
         }
         if let Some(silent) = needed.find(|node| input.is_silent(*node)) {
             return format!("{} is unreachable", input.name(silent));
@@ -210,15 +210,15 @@ impl Data<'_> {
                 (Some((report, shown)), _) if !report.awaits_stop => {
                     format!("{owner} is copying, {}", shown.progress())
                 }
-                (_, Some(obstacle)) => format!("{to} is not ready, since {obstacle}"),
+                (_, Some(obstacle)) => format!("{to} is not ready, because {obstacle}"),
                 (Some(_), None) => "the copy has caught up, and the replica is about to stop".to_owned(),
-                (None, None) => format!("{owner} is about to copy"),
+                (None, None) => format!("{owner} is about to start copying"),
             },
             ChangeStep::Stopping if !workload.replicas.is_empty() => format!("the replica is stopping on {owner}"),
-            ChangeStep::Stopping if !arrived => format!("{owner} is sending the last changes"),
-            ChangeStep::Stopping => format!("{to} has all data, and the lease of {owner} has to end"),
-            ChangeStep::Closing => format!("the lease of {owner} has to run out"),
-            ChangeStep::Fencing => format!("{to} has to record its new term"),
+            ChangeStep::Stopping if !arrived => format!("{owner} is sending the final changes"),
+            ChangeStep::Stopping => format!("{to} has all the data; waiting for the lease of {owner} to end"),
+            ChangeStep::Closing => format!("waiting for the lease of {owner} to expire"),
+            ChangeStep::Fencing => format!("waiting for {to} to record the ownership change"),
         }
     }
 

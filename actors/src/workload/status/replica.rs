@@ -132,12 +132,12 @@ fn why_unhealthy(record: &WorkloadRecord, node: NodeId, replica: &ReplicaStatus)
     let command = template.check.as_ref().and_then(|check| check.command.as_ref()?.first());
     let check = match (command, template.health_check(), template.port) {
         (Some(program), ..) => format!("the command {program}"),
-        (None, Some(check), _) => format!("a GET of {} on port {}", check.path, check.port),
+        (None, Some(check), _) => format!("GET {} on port {}", check.path, check.port),
         (None, None, _) if template.program.containers.is_some() => {
             let why = replica.failed_check.as_deref().unwrap_or("its containers are starting");
             return format!("it is not healthy yet: {why}");
         }
-        (None, None, Some(port)) => return format!("it accepts no connections on port {port} yet"),
+        (None, None, Some(port)) => return format!("it is not accepting connections on port {port} yet"),
         (None, None, None) => return "it is about to start".to_owned(),
     };
     let why = replica.failed_check.as_ref().map(|why| format!(": {why}")).unwrap_or_default();

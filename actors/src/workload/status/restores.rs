@@ -201,19 +201,19 @@ impl View<'_> {
     /// Describes a node's progress on a backup or restore, as a message without a final period.
     pub(super) fn errand_progress(&self, name: &Name, record: &WorkloadRecord, node: NodeId, id: Version) -> String {
         if !self.input.knows_fleet() {
-            return "the leader was not reached".to_owned();
+            return "the leader is unreachable".to_owned();
         }
         let errand = self.archivist_report(name, record, node).and_then(|report| report.errand.as_ref());
         let state = errand.filter(|errand| errand.id == id).map(|errand| &errand.state);
         let what = match state {
             None if !self.input.reports.contains_key(&node) => "is unreachable",
-            None | Some(ErrandState::Waiting | ErrandState::Opening) => "is about to begin",
-            Some(ErrandState::Copying) => "is copying the present files",
+            None | Some(ErrandState::Waiting | ErrandState::Opening) => "is about to start",
+            Some(ErrandState::Copying) => "is copying the current files",
             Some(ErrandState::Uploading) => "is uploading",
             Some(ErrandState::Checking) => "is verifying the repository",
             Some(ErrandState::HandedOver) => "has sent the standby a fresh copy",
-            Some(ErrandState::Fetching) => "is getting and verifying the files",
-            Some(ErrandState::Verified) => "has verified the files, and waits until nothing runs on the data",
+            Some(ErrandState::Fetching) => "is fetching and verifying the files",
+            Some(ErrandState::Verified) => "has verified the files and is waiting until the data is no longer in use",
             Some(ErrandState::Writing) => "is writing the files",
             Some(ErrandState::BackedUp(_) | ErrandState::Restored(_)) => "has finished",
         };

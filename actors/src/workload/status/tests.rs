@@ -138,7 +138,7 @@ fn a_workload_that_does_not_run_says_why() {
 
     let alone = BTreeMap::from([(NodeId(1), report(None, None))]);
     let reason = status(Wanted::Running, alone).reason.expect("it is down");
-    assert_eq!(reason, "1 of 3 relays vote on it, and 2 are needed; missing: n2, n3");
+    assert_eq!(reason, "its lease has no quorum: 1 of 3 relays are voting and 2 are required; missing: n2, n3");
 }
 
 #[test]
@@ -182,10 +182,10 @@ fn only_healthy_replicas_count() {
     };
     let missed_once = found(Some(WallTime(0)));
     assert_eq!(missed_once.serving().count(), 1);
-    assert_eq!(missed_once.placements()["n1"], "revision 1 has failed a health check: status·500");
+    assert_eq!(missed_once.placements()["n1"], "revision 1 failed a health check: status·500");
     let unhealthy = found(None);
     assert_eq!((unhealthy.state, unhealthy.replicas.len(), unhealthy.serving().count()), (WorkloadState::Down, 1, 0));
-    let reason = "on n1 it has not passed its health check, a GET of /up on port 80: status·500";
+    let reason = "on n1 it has not passed its health check, GET /up on port 80: status·500";
     assert_eq!(unhealthy.reason.as_deref(), Some(reason));
 }
 
@@ -213,12 +213,15 @@ fn a_node_that_dies_takes_its_vote_along() {
     let mut reports: BTreeMap<_, _> =
         (1..=3).map(|node| (NodeId(node), report((node == 1).then_some(7), None))).collect();
     let found = show(with_members(Wanted::Running), reports.clone());
-    assert_eq!(found.without("n1"), "it moves to n2 after about 9 s");
+    assert_eq!(found.without("n1"), "it fails over to n2 after about 9 s");
     assert_eq!(found.without("n3"), "no replica is lost");
     reports.remove(&NodeId(3));
     let found = show(with_members(Wanted::Running), reports);
     for node in ["n1", "n2"] {
-        assert_eq!(found.without(node), "it stops, since 1 of 3 voting relays would be left, and it needs 2");
+        assert_eq!(
+            found.without(node),
+            "it stops, because its lease would lose quorum (1 of 3 voting relays left, 2 required)"
+        );
     }
 }
 
@@ -226,7 +229,10 @@ fn a_node_that_dies_takes_its_vote_along() {
 fn a_voter_that_cannot_write_is_not_counted_on() {
     let found = with_full_disk(NodeId(3));
     for lost in ["n1", "n2"] {
-        assert_eq!(found.without(lost), "it stops, since 1 of 3 voting relays would be left, and it needs 2");
+        assert_eq!(
+            found.without(lost),
+            "it stops, because its lease would lose quorum (1 of 3 voting relays left, 2 required)"
+        );
     }
     assert_eq!(found.without("n3"), "no replica is lost");
     assert_eq!(found.voters[2].vote(), "it cannot write to its disk");
@@ -302,7 +308,7 @@ fn nodes_that_hear_of_no_change_are_named() {
     let found = workloads(&input).remove(0).unreached;
     assert_eq!(found.iter().map(|(node, _)| node).collect::<Vec<_>>(), ["n1", "n3"]);
     assert!(found[0].1.contains("0.1.0 is below the cluster's format level 2"), "{found:?}");
-    assert!(found[1].1.contains("does not report"), "{found:?}");
+    assert!(found[1].1.contains("is not reporting"), "{found:?}");
 }
 
 #[test]
@@ -342,11 +348,11 @@ fn missing_replicas_are_said() {
     let two = |second| BTreeMap::from([(NodeId(1), serving(true)), (NodeId(2), second)]);
     assert_eq!(several(&[1, 2], two(serving(true))), (WorkloadState::Running, String::new()));
     for (found, reason) in [
-        (several(&[1, 2], two(serving(false))), "on n2 it accepts no connections on port 8080 yet"),
-        (several(&[1, 2], two(report(None, Some("exit status 1")))), "on n2 it stopped 5 s ago: exit status 1"),
-        (several(&[1], BTreeMap::from([(NodeId(1), serving(true))])), "no other node may run it"),
+        (several(&[1, 2], two(serving(false))), "on n2 it is not accepting connections on port 8080 yet"),
+        (several(&[1, 2], two(report(None, Some("exit status 1")))), "it stopped on n2 5 s ago: exit status 1"),
+        (several(&[1], BTreeMap::from([(NodeId(1), serving(true))])), "no other node is allowed to run it"),
     ] {
-        assert_eq!(found, (WorkloadState::Degraded, format!("1 of 2 replicas serve; {reason}")));
+        assert_eq!(found, (WorkloadState::Degraded, format!("1 of 2 replicas are serving; {reason}")));
     }
 }
 

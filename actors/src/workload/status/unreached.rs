@@ -18,7 +18,7 @@ impl View<'_> {
         let nodes: BTreeSet<NodeId> = record.targets().chain(voters).collect_set();
         let why = |node: &NodeId| {
             if self.input.is_silent(*node) {
-                return Some("it does not report to the control nodes".to_owned());
+                return Some("it is not reporting to the control nodes".to_owned());
             }
             let release = self.input.releases.get(node).filter(|release| release.level < state.level)?;
             Some(format!(

@@ -90,8 +90,8 @@ impl Services {
         match self.overlaps.get(service) {
             None => "",
             Some(_) if self.are_formers_stopped(service) => "",
-            Some(overlap) if old_serves(overlap) => "; its old container serves",
-            Some(overlap) if !overlap.former.is_empty() => "; its old container stands by",
+            Some(overlap) if old_serves(overlap) => "; its old container is serving",
+            Some(overlap) if !overlap.former.is_empty() => "; its old container is the fallback",
             Some(_) => "; its other container is being stopped",
         }
     }

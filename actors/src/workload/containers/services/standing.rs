@@ -84,13 +84,13 @@ impl Services {
             }
         }
         let Some(awaited) = awaited else { return self.awaits_command(name).then_some(Holdup::Command) };
-        let waits = format!("the service {name} waits for {awaited}");
+        let waits = format!("the service {name} is waiting for {awaited}");
         // The command has its own timeout.
         let is_behind_command = self.dependencies(name).iter().any(|other| self.awaits_command(other));
         if is_behind_command || now.duration_since(self.began) < ORDER_MAX {
             return Some(Holdup::Waiting(waits));
         }
-        Some(Holdup::Failed(format!("{waits}, which has taken more than {} minutes", ORDER_MAX.as_secs() / 60)))
+        Some(Holdup::Failed(format!("{waits} after more than {} minutes", ORDER_MAX.as_secs() / 60)))
     }
 
     /// Whether a service starts only after the pre-rollout command.

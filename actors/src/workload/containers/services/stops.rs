@@ -217,7 +217,7 @@ impl Services {
         let why = if self.stopped.get(name)?.is_by_hand {
             ServiceReport::WAS_STOPPED
         } else {
-            "has the restart policy no, and stays stopped after a shutdown"
+            "stays stopped after a shutdown (restart policy: no)"
         };
         Some(match self.formers(name).chain(self.wanted(name)).find(|container| container.pid().is_none()) {
             Some(container) => format!("the service {name} {why}; to start it: docker start {}", container.name),

@@ -70,7 +70,7 @@ impl Services {
         }
         let is_up = |container: &&Container| container.pid().is_some() && self.life(container) != Life::Healing;
         if self.wanted(name).filter(is_up).count() < service.scale {
-            return Some(format!("the service {name} does not run yet"));
+            return Some(format!("the service {name} is not running yet"));
         }
         None
     }
@@ -91,7 +91,7 @@ impl Services {
             return None;
         }
         let port = self.find_silent_port(name)?;
-        Some(format!("the service {name} does not listen on port {port} as its old container does"))
+        Some(format!("the service {name} is not listening on port {port}, unlike its old container"))
     }
 
     pub(super) fn awaits_own_check(&self, service: &str) -> bool {
@@ -154,9 +154,7 @@ impl Services {
         let overlap = self.overlaps.get(&service.name)?;
         if self.is_served_by_formers(&service.name) {
             let why = self.why_unready(service);
-            return Some(
-                why.unwrap_or_else(|| format!("the service {} is about to get the connections", service.name)),
-            );
+            return Some(why.unwrap_or_else(|| format!("the service {} is about to receive traffic", service.name)));
         }
         if overlap.former.is_empty() || self.rules.trial.is_zero() { Some(OUTDATED_STOP.to_owned()) } else { None }
     }

@@ -222,7 +222,7 @@ fn services_start_in_their_order_and_have_the_time_that_it_takes() {
     assert_eq!(bench.steps(), "create db+migrate+web+worker, start db, start worker");
     assert_eq!(bench.check("db", true).steps(), "start migrate");
     assert_eq!(bench.wait(135).steps(), "");
-    assert_eq!(bench.holdup(), Some(Holdup::Waiting("the service web waits for migrate".to_owned())));
+    assert_eq!(bench.holdup(), Some(Holdup::Waiting("the service web is waiting for migrate".to_owned())));
     assert!(!bench.services.standing(bench.now()).may_prove);
     assert_eq!(bench.exit("migrate", 0).steps(), "start web");
     assert_eq!((bench.holdup(), bench.failure()), (None, String::new()));

@@ -35,8 +35,8 @@ fn a_standby_that_could_not_start_says_why_and_is_no_spare() {
     let denied = [Prepared::Failed { reason: "access\ndenied".to_owned() }];
     for (standby, obstacle, is_preparing, is_stuck) in [
         (host(None, &[Prepared::Ready], None), "", false, false),
-        (host(None, &[Prepared::Working], None), "it is getting the images", true, false),
-        (host(None, &denied, None), "it could not prepare: access·denied", false, true),
+        (host(None, &[Prepared::Working], None), "it is fetching the images", true, false),
+        (host(None, &denied, None), "it failed to prepare: access·denied", false, true),
         (host(None, &[Prepared::Ready], Some("the engine hangs")), "the engine hangs", true, true),
         (report(None, None), "it has no container engine: set engine in [workload] of its postroad.toml", false, false),
     ] {
@@ -53,7 +53,7 @@ fn an_update_names_the_hosts_that_it_waits_for() {
     let state = containers(|record| (record.history.current, record.history.held) = (2, Some(1)));
     let first = host(Some(7), &[Prepared::Ready, Prepared::Ready], None);
     let found = with(state, first, host(None, &[Prepared::Ready, Prepared::Working], None));
-    let reason = "its change waits until the hosts have the images; n2: it is getting the images";
+    let reason = "its update is waiting for the hosts to get the images; n2: it is fetching the images";
     assert_eq!((found.reason.as_deref(), found.next.as_deref()), (Some(reason), Some("n2")));
 }
 
@@ -70,7 +70,7 @@ fn a_deployment_runs_while_its_new_slot_is_not_healthy() {
     let new = ReplicaHealth { version: Version(9), failed_check: Some("ill".to_owned()), ..ReplicaHealth::default() };
     first.workloads.conditions.insert(api(), ReplicaCondition { running: Some(new), failure: None });
     let found = with(state, first, host(None, &[], None));
-    let reason = "the old slot serves until the new one is healthy; on n1 it is not healthy yet: ill";
+    let reason = "the old slot keeps serving until the new one is healthy; on n1 it is not healthy yet: ill";
     assert_eq!((found.state, found.reason.as_deref()), (WorkloadState::Running, Some(reason)));
     assert_eq!(found.replicas[0].failed_check, None);
 }
@@ -89,7 +89,7 @@ fn an_original_is_shown_as_its_own_node_sees_it() {
         with(agreed, first, second)
     };
     let paused = found(AdoptionState::Adopting, OriginalState::Waiting, Some("it is paused"));
-    assert_eq!(paused.reason.as_deref(), Some("n1 is taking over shop; it is paused"));
+    assert_eq!(paused.reason.as_deref(), Some("n1 is adopting shop; it is paused"));
     let problem = |state| found(AdoptionState::Adopted, state, None).original.and_then(|original| original.problem);
     assert_eq!(problem(OriginalState::Stopped), None);
     assert_eq!(problem(OriginalState::Lost), None);

@@ -118,7 +118,7 @@ fn a_copy_from_before_a_deletion_is_a_problem_that_names_both_commands() {
 
     let (_, problems) = look(with_standby(), reports(vec![(2, held)]));
     let hint = &with_code(&problems, "WORKLOAD_DATA_DELETED").expect("a copy is held").hint;
-    assert!(hint.contains("postroad workload restore api --at c2-a;"), "{hint}");
+    assert!(hint.contains("postroad workload restore api --at c2-a."), "{hint}");
     assert!(hint.ends_with("postroad workload data api --release"), "{hint}");
 }
 
@@ -166,13 +166,13 @@ fn a_restore_that_writes_is_no_problem_and_one_that_was_interrupted_is() {
     let (status, problems) = look(with_standby(), half());
     assert_eq!(status.state, WorkloadState::Down);
     let message = &with_code(&problems, "WORKLOAD_HALF_RESTORED").expect("it cannot start").message;
-    assert!(message.ends_with("until n1 has put the earlier files back: the disk·is full"), "{message}");
+    assert!(message.ends_with("until n1 has rolled back an interrupted restore: the disk·is full"), "{message}");
 
     let mut state = with_standby();
     record_in(&mut state).restores.current = Some(writing());
     let (status, problems) = look(state, half());
     assert_eq!(status.state, WorkloadState::Degraded);
-    assert!(status.reason.expect("it is stopped").starts_with("its data is being restored to the moment c2-a: "));
+    assert!(status.reason.expect("it is stopped").starts_with("its data is being restored to restore point c2-a: "));
     for code in ["WORKLOAD_DOWN", "WORKLOAD_FEW_COPIES", "WORKLOAD_HALF_RESTORED"] {
         assert_eq!(with_code(&problems, code), None);
     }
@@ -236,6 +236,6 @@ fn a_failed_backup_has_its_cause_and_a_next_step() {
     let backup = status.backup.expect("backups are on");
     assert_eq!(backup.failure.as_ref().map(|failure| failure.cause), Some(BackupFault::NoRestic));
     let problem = with_code(&problems, "BACKUP_FAILED").expect("it has failed");
-    assert_eq!(problem.message, "the backup of workload api has failed on n2: restic is missing");
+    assert_eq!(problem.message, "the backup of workload api failed on n2: restic is missing");
     assert_eq!(problem.hint, "Install restic on n2, and try again: postroad backups run api");
 }

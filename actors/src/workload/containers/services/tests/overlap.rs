@@ -101,11 +101,11 @@ fn the_old_container_serves_then_stands_by_and_goes_before_the_proof() {
     assert_eq!([bench.chosen(Choice::Front, "app"), bench.chosen(Choice::Newest, "app")], ["app1", "app3"]);
     let standing = bench.services.standing(bench.now());
     assert_eq!(standing.overlap, Some(OverlapStage::OldServes));
-    assert!(standing.renewal.unwrap().contains("does not listen on port 80"));
+    assert!(standing.renewal.unwrap().contains("is not listening on port 80"));
 
     assert_eq!(bench.listen("app3", 80).steps(), "pin app3 and reload");
     assert_eq!([bench.chosen(Choice::Front, "app"), bench.chosen(Choice::StandingBy, "app")], ["app3", "app1"]);
-    assert_eq!(bench.state("app"), "runs; its old container stands by");
+    assert_eq!(bench.state("app"), "runs; its old container is the fallback");
     assert_eq!(bench.wait(TRIAL - 1).steps(), "");
     let standing = bench.services.standing(bench.now());
     assert!(standing.renewal.is_none() && !standing.may_prove);
