@@ -34,7 +34,7 @@ impl Error {
 
     /// The error for a protocol violation by the peer.
     pub(crate) fn of_peer(what: &str) -> Self {
-        Self::Failed(format!("the other host has sent {what}"))
+        Self::Failed(format!("the other host sent {what}"))
     }
 
     pub(crate) fn reworded(mut self, reword: impl FnOnce(&str) -> String) -> Self {
@@ -54,7 +54,7 @@ impl Error {
 impl fmt::Display for Error {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Superseded(term) => write!(f, "the data has passed on to term {term}"),
+            Self::Superseded(term) => write!(f, "the data's ownership has moved on to term {term}"),
             Self::Lost(text)
             | Self::Occupied(text)
             | Self::Unsound(text)

@@ -20,7 +20,7 @@ use crate::{
 };
 
 pub(crate) fn no_longer_kept() -> Error {
-    Error::Unsound("that copy is no longer kept. List the moments again, and choose another".into())
+    Error::Unsound("that copy no longer exists. List the restore points again, and choose another".into())
 }
 
 /// Runs the owner's side of a fetch, and returns the copy's index.
@@ -66,7 +66,7 @@ async fn ask(work: &Work<'_>, wire: &mut Wire<'_>, request: Fetch, vault: &Share
         };
         let [Operation::Blocks(_, blocks)] = &batch.operations[..] else { return Err(out_of_turn()) };
         if blocks.is_empty() || !blocks.iter().all(|block| expected.next() == Some(block.hash)) {
-            return Err(Error::of_peer("a block that was not asked for"));
+            return Err(Error::of_peer("a block that was not requested"));
         }
         let blocks = blocks.clone();
         let bytes_before = bytes_left;
@@ -75,7 +75,7 @@ async fn ask(work: &Work<'_>, wire: &mut Wire<'_>, request: Fetch, vault: &Share
             for block in blocks {
                 let is_sound = |bytes: &&[u8]| bytes.len() as u64 <= BLOCK && hash(bytes) == block.hash;
                 let bytes = block.within(&batch.bytes).filter(is_sound);
-                match vault.add(disk, block.hash, bytes.ok_or_else(|| Error::of_peer("a block that is damaged"))?) {
+                match vault.add(disk, block.hash, bytes.ok_or_else(|| Error::of_peer("a damaged block"))?) {
                     Err(Error::NoRoom(_)) => {
                         return Err(vault.shortage(disk, bytes_before, "to store the copy (less if it compresses)"));
                     }
@@ -101,7 +101,11 @@ impl Shelves {
             let bytes = match self.vault.read(disk, *hash)? {
                 Some(bytes) => bytes,
                 None if self.sources.has(*hash) => self.sources.read(disk, *hash)?,
-                None => return Err(Error::Unsound("a part of that copy is missing or damaged. Choose another".into())),
+                None => {
+                    return Err(Error::Unsound(
+                        "part of that copy is missing or damaged. Choose another restore point".into(),
+                    ));
+                }
             };
             batches.push_block(&Key::top(0), Block::bare(0, *hash), &bytes);
         }
@@ -112,7 +116,7 @@ impl Shelves {
 /// Runs the standby's side of a fetch.
 pub(crate) async fn serve(work: &Work<'_>, wire: &mut Wire<'_>, state: &mut State, fetch: Fetch) -> Result<(), Error> {
     if fetch.workload != state.record.workload || fetch.roots != work.roots() {
-        return Err(Error::Failed("the list of the data is not yet the owner's".into()));
+        return Err(Error::Failed("the list of volumes and directories does not match the owner's yet".into()));
     }
     if fetch.term < state.record.term {
         return Err(Error::Superseded(state.record.term));

@@ -193,7 +193,7 @@ impl Index {
     pub(crate) fn admit(&self, operation: &Operation, roots: usize) -> Result<(), Error> {
         let key = operation.key();
         if key.root >= roots || !is_plain(&key.path) {
-            return Err(Error::of_peer("a path that leaves the data"));
+            return Err(Error::of_peer("a path outside the data"));
         }
         let present = self.item(key);
         let is_admitted = match operation {
@@ -215,7 +215,7 @@ impl Index {
                 !blocks.is_empty() && blocks.iter().all(fits)
             }),
         };
-        if is_admitted { Ok(()) } else { Err(Error::of_peer("a change that does not fit the files")) }
+        if is_admitted { Ok(()) } else { Err(Error::of_peer("a change that does not match the files")) }
     }
 
     pub(crate) fn item(&self, key: &Key) -> Option<&Item> {

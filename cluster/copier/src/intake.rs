@@ -189,12 +189,12 @@ impl Intake {
     }
 
     fn take_block(&mut self, disk: &Disk, key: &Key, block: &Block, bytes: &[u8]) -> Result<(), Error> {
-        let damaged = || Error::of_peer("a block that is damaged");
+        let damaged = || Error::of_peer("a damaged block");
         let bytes = block.within(bytes).ok_or_else(damaged)?;
         if block.is_borrowed() {
             // The contents are read later, unless the whole file turns out to have been renamed.
             if !self.sources.as_ref().is_some_and(|sources| sources.has(block.hash)) {
-                return Err(Error::of_peer("a block without its bytes"));
+                return Err(Error::of_peer("a block without its contents"));
             }
         } else if !bytes.is_empty() && (hash(bytes) != block.hash || bytes.last() == Some(&0)) {
             return Err(damaged());
@@ -276,7 +276,7 @@ impl Intake {
     fn prepare_journal(&mut self, disk: &Disk, fingerprint: Hash) -> Result<(), Error> {
         let walk = Walk::all(disk, Motion::Still)?;
         if walk.fingerprint() != fingerprint {
-            return Err(Error::Failed("something else writes to the files".into()));
+            return Err(Error::Failed("another process is writing to the files".into()));
         }
         walk.shared().iter().try_for_each(|key| self.unshare(disk, key))?;
         drop(walk);
@@ -332,6 +332,6 @@ impl Intake {
         if state.is_applying {
             journal::apply(disk, &mut state, true)?;
         }
-        if state.is_damaged { Err(Error::Failed("the journal was damaged on the disk".into())) } else { Ok(state) }
+        if state.is_damaged { Err(Error::Failed("the journal is damaged on disk".into())) } else { Ok(state) }
     }
 }

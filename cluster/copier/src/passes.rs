@@ -129,7 +129,7 @@ impl Passes<'_, '_> {
         let doubts_from = self.work.now().saturating_sub(MOVE_DOUBT);
         let fingerprint = self.last_pass(self.all_roots(), Motion::Still, doubts_from, Target::Wire).await?;
         if self.work.run(|disk| Ok(Walk::all(disk, Motion::Still)?.fingerprint())).await? != fingerprint {
-            return Err(Error::Failed("something else than the workload writes to its files".into()));
+            return Err(Error::Failed("a process outside the workload is writing to its files".into()));
         }
         Ok(moment)
     }
@@ -238,7 +238,7 @@ impl Passes<'_, '_> {
 
     fn too_short(&self, what: &str) -> Error {
         Error::PauseTooShort(format!(
-            "reading the files that are being written {what}, and the pause may last {:.1} s",
+            "reading the files that are being written {what}, and the pause is limited to {:.1} s",
             self.max_pause.as_secs_f64()
         ))
     }
@@ -304,7 +304,9 @@ impl Passes<'_, '_> {
             let spooled = self.spool.lock().store.end + bytes + BLOCK;
             match target {
                 Target::SpoolUpTo(most) if spooled > most => target = Target::Wire,
-                Target::SpoolUntil(_) if spooled > SPOOL_BYTES_MAX => return Err(self.too_short("fills the spool")),
+                Target::SpoolUntil(_) if spooled > SPOOL_BYTES_MAX => {
+                    return Err(self.too_short("would overflow the spool"));
+                }
                 Target::SpoolUntil(deadline) => {
                     let spent = clock.now().duration_since(began);
                     let allowed = deadline.duration_since(began);
@@ -351,7 +353,7 @@ impl Passes<'_, '_> {
         }
         for batch in self.work.on(&self.spool, |spool, _| Ok(spool.take())).await? {
             let loaded = self.work.on(&self.spool, move |spool, disk| spool.store.load(disk, batch.operations)).await?;
-            self.send(loaded.ok_or_else(|| Error::Failed("the spool was damaged on the disk".into()))?).await?;
+            self.send(loaded.ok_or_else(|| Error::Failed("the spool is damaged on disk".into()))?).await?;
         }
         let emptied = self.work.on(&self.spool, |spool, disk| {
             *spool = empty_spool();

@@ -90,27 +90,29 @@ async fn refuse_set_back(work: &Work<'_>, state: &State, keeping: &Keeping, coun
 }
 
 fn set_back() -> Error {
-    Error::Unsound("the copy is newer than the owner's files, whose disk was set back to an earlier state".into())
+    Error::Unsound(
+        "the copy is newer than the owner's files, because the owner's disk was rolled back to an earlier state".into(),
+    )
 }
 
 fn check_offer(offer: &Offer, state: &State, roots: &[String], platform: &str) -> Result<(), Error> {
     let term = state.record.term;
     if offer.workload != state.record.workload {
-        return Err(Error::Failed("the data is that of another workload with this name".into()));
+        return Err(Error::Failed("the data belongs to another workload with the same name".into()));
     }
     if offer.term < term && !is_planted(CopyFault::OldTermAccepted) {
         return Err(Error::Superseded(term));
     }
     // Only the replicated log may raise the term. Otherwise a compromised owner could override every promotion.
     if offer.term > term {
-        return Err(Error::Failed(format!("term {} is not known yet", offer.term)));
+        return Err(Error::Failed(format!("ownership term {} is not known yet", offer.term)));
     }
     if offer.platform != platform {
         let theirs: String = offer.platform.chars().take(100).collect();
-        return Err(Error::Unsound(format!("the platform is {platform}, while the owner's is {theirs:?}")));
+        return Err(Error::Unsound(format!("the platform is {platform}, but the owner's is {theirs:?}")));
     }
     if !offer.roots.iter().map(|(name, _)| name).eq(roots) {
-        return Err(Error::Failed("the list of the data is not yet the owner's".into()));
+        return Err(Error::Failed("the list of volumes and directories does not match the owner's yet".into()));
     }
     Ok(())
 }
@@ -191,7 +193,7 @@ fn check_commit(
     let generation = commit.finished.generation;
     let is_later = state.record.copy.is_none_or(|copy| copy.generation < generation);
     if generation.term != offer.term || !(is_later || is_planted(CopyFault::OldTermAccepted)) {
-        return Err(Error::of_peer("a generation that is not later than the one here"));
+        return Err(Error::of_peer("a generation that is not newer than the local one"));
     }
     // Network delay makes the owner's `age` too small and the local measurement too large. Use the larger value.
     let age = commit.age.max(work.clock.now().duration_since(accepted.saturating_add(commit.after_accept)));

@@ -110,7 +110,10 @@ impl State {
     pub(crate) fn load(disk: &Disk) -> Result<Option<Self>, Error> {
         let Some(mut input) = Input::open(disk, RECORD)? else { return Ok(None) };
         let damaged = || {
-            Error::Lost(format!("{} is damaged. Remove it, and the host counts as one without data", disk.name(RECORD)))
+            Error::Lost(format!(
+                "{} is damaged. If you remove it, the host is treated as having no data",
+                disk.name(RECORD)
+            ))
         };
         input.next()?.ok_or_else(damaged).map(Some)
     }

@@ -55,7 +55,7 @@ pub(crate) fn reserve(disk: &Disk) -> Result<(), Error> {
         }
         Ok(())
     })?;
-    read.map(drop).ok_or_else(|| Error::Failed("the journal was damaged on the disk".into()))
+    read.map(drop).ok_or_else(|| Error::Failed("the journal is damaged on disk".into()))
 }
 
 /// Returns the offset and length of each range that these blocks write, merging adjacent ranges.
@@ -142,7 +142,7 @@ pub(crate) fn take_back(disk: &Disk, state: &State) -> Result<(), Error> {
             touched = Some(key.clone());
             writer.apply(disk, &Operation::Cut(key.clone(), size), &[])?;
             if let Operation::Blocks(_, blocks) = &operation {
-                disk.at("free room in", key.place(), |files| {
+                disk.at("free space in", key.place(), |files| {
                     let file = files.open_to_write(key.place())?;
                     blocks.iter().try_for_each(|block| punch_zeros(&*file, block.number * BLOCK))
                 })?;

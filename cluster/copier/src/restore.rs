@@ -146,7 +146,7 @@ impl Restore {
             let mut wanted = wanted.lock();
             let walk = Walk::all(disk, Motion::Still)?;
             if walk.fingerprint() != fingerprint || !present.has_no_gaps() {
-                return Err(Error::Failed("something else than the workload writes to its files".into()));
+                return Err(Error::Failed("a process outside the workload is writing to its files".into()));
             }
             let roots = roots_in(&wanted, disk);
             let before = mark_half_restored(disk, vault, &present, &roots, now)?;
@@ -276,10 +276,12 @@ fn roots_in(index: &Index, disk: &Disk) -> BTreeSet<usize> {
 fn verify_index(disk: &Disk, wanted: &Index) -> Result<Vec<String>, Error> {
     let roots = roots_in(wanted, disk);
     if roots.is_empty() {
-        return Err(Error::Unsound("that moment has none of the volumes and directories that are in use now".into()));
+        return Err(Error::Unsound(
+            "that restore point contains none of the volumes and directories that are currently in use".into(),
+        ));
     }
     if !wanted.has_no_gaps() {
-        return Err(Error::Unsound("the list of that moment's files is incomplete".into()));
+        return Err(Error::Unsound("the file index of that restore point is incomplete".into()));
     }
     let names = disk.files.roots().iter().enumerate();
     Ok(names.filter(|(root, _)| !roots.contains(root)).map(|(_, name)| name.clone()).collect())
@@ -293,7 +295,7 @@ fn verify_blocks(disk: &Disk, vault: &mut Vault, wanted: &Index) -> Result<(), E
         disk.go_on()?;
         // A block that was just added has already been verified.
         if !vault.has_just_added(hash) && vault.read(disk, hash)?.is_none() {
-            return Err(Error::Unsound("a part of that moment is missing or damaged. Choose another".into()));
+            return Err(Error::Unsound("part of that restore point is missing or damaged. Choose another".into()));
         }
     }
     Ok(())
@@ -337,7 +339,8 @@ pub async fn undo_restore(site: &mut Site, files: &Arc<dyn Files>) -> Result<(),
     let present = Shared::<Index>::default();
     read(&work, &present, STILL, None).await?;
     let undone = work.on(&Shared::new(vault), move |vault, disk| {
-        let lost = || Error::Lost("the files from before an interrupted restore are damaged. Restore again".into());
+        let lost =
+            || Error::Lost("the files saved before an interrupted restore are damaged. Run the restore again".into());
         let mut before = vault.index(disk, mark.before)?.ok_or_else(lost)?;
         let names = disk.files.roots().iter().enumerate();
         let roots = names.filter(|(_, name)| mark.roots.contains(*name)).map(|(root, _)| root).collect_set();

@@ -42,7 +42,7 @@ pub(crate) fn copies_on_write(disk: &Disk, root: usize) -> Result<bool, Error> {
 
 fn no_room(disk: &Disk, root: Root, needed: u64, space: Space) -> Error {
     Error::NoRoom(format!(
-        "the copy needs {} MiB more on the disk of {}, which has {} MiB beside its reserve",
+        "the copy needs {} MiB more on the disk of {}, which has {} MiB free above its reserve",
         missing(space, needed).div_ceil(1 << 20),
         disk.name(Place { root, path: b"" }),
         usable(space) >> 20

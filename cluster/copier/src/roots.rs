@@ -60,7 +60,7 @@ pub(crate) fn check(disk: &Disk, known: &Identities) -> Result<(), Error> {
     for (root, name) in disk.files.roots().iter().enumerate() {
         let Some(identity) = known.get(name) else { continue };
         if !identity.is_of(&disk.about(top(root))?.ok_or_else(|| missing(name))?) {
-            return Err(Error::Lost(format!("{name} was made anew, or its disk is not mounted")));
+            return Err(Error::Lost(format!("{name} was recreated, or its disk is not mounted")));
         }
     }
     Ok(())
@@ -117,7 +117,8 @@ pub(crate) fn vacant(disk: &Disk, known: &Identities) -> Result<Vec<usize>, Erro
         }
         if !is_vacant(disk, &Key::top(root))? {
             return Err(Error::Occupied(format!(
-                "on the standby, {name} has files that are no copy of this workload's data. Move them away there"
+                "on the standby, {name} contains files that are not a copy of this workload's data. Move them \
+                 elsewhere on that host"
             )));
         }
         vacant.push(root);

@@ -236,7 +236,7 @@ impl Reader<'_> {
         };
         if !item.is_valid() {
             let name = disk.name(found.key.place());
-            return Err(Error::Unsound(format!("{name} has an owner or extended attributes that a copy cannot hold")));
+            return Err(Error::Unsound(format!("{name} has an owner or extended attributes that cannot be copied")));
         }
         let mut differs = job.item.as_ref() != Some(&item);
         if job.item.as_ref().is_some_and(|old| !old.shape.is_like(&item.shape)) {

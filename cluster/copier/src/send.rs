@@ -118,7 +118,7 @@ pub(crate) async fn send(
             return Err(too_large());
         }
         if !index.is_complete(count) {
-            return Err(Error::Failed("the files changed while they were to stand still".into()));
+            return Err(Error::Failed("the files changed while writes were supposed to be paused".into()));
         }
         Ok((index.digests(count), index.totals()))
     });
@@ -161,7 +161,9 @@ pub(crate) async fn receive_listing(work: &Work<'_>, wire: &mut Wire<'_>, most: 
         };
         weight += 1 + operations.iter().map(Operation::weight).sum::<u64>();
         if weight > most {
-            return Err(Error::Occupied("the standby has far more files than the owner. Discard its data".into()));
+            return Err(Error::Occupied(
+                "the standby has far more files than the owner. Discard the standby's data".into(),
+            ));
         }
         for operation in &operations {
             theirs.admit(operation, work.roots().len())?;

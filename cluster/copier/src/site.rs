@@ -94,7 +94,7 @@ impl Site {
     pub async fn check_files(&mut self, files: &Arc<dyn Files>) -> Result<CheckedCopy, Error> {
         let work = self.work(files);
         let mut state = recover(&work).await?.ok_or_else(unrecorded)?;
-        let lacking = || Error::Lost("this host has no whole copy of the data".into());
+        let lacking = || Error::Lost("this host has no complete copy of the data".into());
         let has_all_roots = work.roots().iter().all(|name| state.digests.contains_key(name));
         if state.record.role != Role::Standby || !has_all_roots {
             return Err(lacking());
@@ -172,7 +172,7 @@ impl Site {
         }
         let has_it = state.record.copy.is_some_and(|copy| copy.generation == of) && !state.is_applying;
         if state.record.role != Role::Standby || !has_it {
-            return Err(Error::Lost("this host does not have the copy that it is to start from".into()));
+            return Err(Error::Lost("this host does not have the copy that it should start from".into()));
         }
         if may_lack_roots {
             // An incomplete copy may have recorded such a root. Forget it, so that the inspection rejects any file
@@ -295,7 +295,7 @@ impl Site {
         let work = self.work(files);
         let Some(state) = load(&work).await? else { return Ok(None) };
         if matches!(state.record.role, Role::Owner { .. }) {
-            return Err(Error::Occupied("this host owns the data, which is therefore not discarded".into()));
+            return Err(Error::Occupied("cannot discard the data, because this host owns it".into()));
         }
         let discarded = work.run(move |disk| {
             let mut next = State::new(state.record.workload, state.record.term, state.record.role);
@@ -370,7 +370,7 @@ impl Site {
                 let mut state = match recover(&work).await? {
                     Some(state) if state.record.role == Role::Standby && !state.is_applying => state,
                     Some(State { record: Record { role: Role::Replaced, .. }, .. }) => return Err(kept()),
-                    _ => return Err(Error::Failed("the host is not ready for copies yet".into())),
+                    _ => return Err(Error::Failed("the host is not ready to receive copies yet".into())),
                 };
                 receive(&work, &mut wire, &mut state, platform, &self.keeping).await?;
                 Ok(state.reported_record())
@@ -429,15 +429,15 @@ fn find_outward_links(index: &Index) -> Vec<OutwardLink> {
 /// Fails if a restore was interrupted, because the standby must never receive a mix of old and restored files.
 async fn refuse_half_restored(work: &Work<'_>) -> Result<(), Error> {
     if work.run(Catalog::load).await?.half_restored.is_some() {
-        return Err(Error::Failed("an interrupted restore is not undone yet".into()));
+        return Err(Error::Failed("an interrupted restore has not been rolled back yet".into()));
     }
     Ok(())
 }
 
 fn owned_before() -> Error {
     Error::Occupied(
-        "this host has owned the data of an earlier workload of this name, and its files may be the newest. To go on \
-         with them, remove the workload and add it with this node first. Otherwise move them away"
+        "this host owned the data of an earlier workload with this name, and its files may be the newest. To use them, \
+         remove the workload and add it again with this node listed first. Otherwise, move them elsewhere"
             .into(),
     )
 }
@@ -447,7 +447,7 @@ fn unrecorded() -> Error {
 }
 
 fn kept() -> Error {
-    Error::Occupied("the data of an earlier owner is still there, and stays until it is discarded".into())
+    Error::Occupied("a former owner's data is still there, and is kept until you discard it".into())
 }
 
 fn raise(state: &mut State, term: u64) {

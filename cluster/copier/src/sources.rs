@@ -39,7 +39,7 @@ impl Sources {
 
     pub(crate) fn read(&self, disk: &Disk, wanted: Hash) -> Result<Vec<u8>, Error> {
         let at = self.blocks.binary_search_by_key(&wanted, |(hash, ..)| *hash);
-        let (_, key, number) = self.blocks[at.map_err(|_| Error::of_peer("a block without its bytes"))?];
+        let (_, key, number) = self.blocks[at.map_err(|_| Error::of_peer("a block without its contents"))?];
         let place = self.keys[key].0.place();
         let mut bytes = vec![0; BLOCK as usize];
         disk.at("read", place, |files| files.open(place)?.read_at(number * BLOCK, &mut bytes))?;
@@ -47,7 +47,7 @@ impl Sources {
         if hash(&bytes) != wanted {
             // Remove the index, so that the next copy rereads every file.
             stored::remove(disk, INDEX)?;
-            return Err(Error::Failed(format!("{} is damaged, and the next copy mends it", disk.name(place))));
+            return Err(Error::Failed(format!("{} is damaged; the next copy will repair it", disk.name(place))));
         }
         Ok(bytes)
     }

@@ -136,7 +136,7 @@ impl<'a> Input<'a> {
         let Some(body) = self.take(length)?.filter(|body| hash(body) == prefix[4..]) else { return Ok(None) };
         match codec::decode(&body) {
             Err(WireError::Version { found, .. }) => Err(Error::Unsound(format!(
-                "{} has format {found}, which a later release has written. Update this node",
+                "{} was written by a later release, in format {found}. Update this node",
                 self.disk.name(self.place)
             ))),
             decoded => Ok(decoded.ok()),

@@ -68,7 +68,7 @@ pub(crate) struct Walk {
 }
 
 pub(crate) fn too_large() -> Error {
-    Error::Unsound("the data has more than a copy can list: about two million files, or a terabyte".into())
+    Error::Unsound("the data exceeds the limit for a copy: about two million files, or one terabyte".into())
 }
 
 impl Walk {
@@ -92,9 +92,9 @@ impl Walk {
             }
             let unsound = |why| Err(Error::Unsound(format!("{} {why}", disk.name(one.key.place()))));
             match one.about.kind {
-                _ if one.key.path.len() > PATH_BYTES_MAX => return unsound("has a path of more than 4095 bytes"),
-                Kind::Mount => return unsound("is a mount within the data. Mount it elsewhere"),
-                Kind::Device => return unsound("is a device, which means nothing on another host"),
+                _ if one.key.path.len() > PATH_BYTES_MAX => return unsound("has a path longer than 4095 bytes"),
+                Kind::Mount => return unsound("is a mount point inside the data. Mount it elsewhere"),
+                Kind::Device => return unsound("is a device file, which cannot be copied to another host"),
                 Kind::Directory => {}
                 Kind::File | Kind::Symlink | Kind::Fifo | Kind::Socket => continue,
             }

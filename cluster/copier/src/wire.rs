@@ -143,11 +143,11 @@ pub(crate) struct Wire<'a> {
 }
 
 fn closed() -> Error {
-    Error::Failed("the connection to the other host has ended".into())
+    Error::Failed("the connection to the other host was closed".into())
 }
 
 pub(crate) fn out_of_turn() -> Error {
-    Error::of_peer("a frame out of turn")
+    Error::of_peer("an unexpected frame")
 }
 
 impl<'a> Wire<'a> {
@@ -284,10 +284,10 @@ async fn read_frame(stream: &mut (impl AsyncRead + Unpin), clock: &dyn Clock) ->
         return Err(Error::of_peer("a frame that is too long"));
     }
     let frame = codec::decode(&read_bytes(stream, clock, head).await?).map_err(|error| match error {
-        WireError::Version { found, .. } => {
-            Error::Unsound(format!("the other host sends copies of format {found}. Update both to one release"))
-        }
-        _ => Error::of_peer("a frame that cannot be read"),
+        WireError::Version { found, .. } => Error::Unsound(format!(
+            "the other host sends copies in format {found}. Update both hosts to the same release"
+        )),
+        _ => Error::of_peer("an unreadable frame"),
     })?;
     Ok((frame, read_bytes(stream, clock, body).await?))
 }
@@ -300,9 +300,11 @@ async fn read_bytes(stream: &mut (impl AsyncRead + Unpin), clock: &dyn Clock, le
             Some(Ok(0)) => return Err(closed()),
             Some(Ok(_)) => {}
             Some(Err(error)) => {
-                return Err(Error::Failed(format!("the connection to the other host has failed: {error}")));
+                return Err(Error::Failed(format!("the connection to the other host failed: {error}")));
             }
-            None => return Err(Error::Failed(format!("the other host was silent for {} s", SILENCE_MAX.as_secs()))),
+            None => {
+                return Err(Error::Failed(format!("the other host did not respond for {} s", SILENCE_MAX.as_secs())));
+            }
         }
     }
     Ok(bytes)

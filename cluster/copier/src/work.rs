@@ -31,11 +31,7 @@ impl Disk {
 
     /// A cancellation point for long jobs. Fails if the call that started the job has been dropped.
     pub(crate) fn go_on(&self) -> Result<(), Error> {
-        if self.is_dropped.load(Ordering::Relaxed) {
-            Err(Error::Failed("the copy was given up".into()))
-        } else {
-            Ok(())
-        }
+        if self.is_dropped.load(Ordering::Relaxed) { Err(Error::Failed("the copy was aborted".into())) } else { Ok(()) }
     }
 
     /// Makes one call to the port, and adds the action and the path to any error.
@@ -49,7 +45,7 @@ impl Disk {
     }
 
     pub(crate) fn about(&self, place: Place<'_>) -> Result<Option<About>, Error> {
-        self.at("look at", place, |files| files.about(place))
+        self.at("stat", place, |files| files.about(place))
     }
 
     pub(crate) fn sync(&self, root: usize) -> Result<(), Error> {
@@ -183,7 +179,7 @@ fn start<T: Send + 'static>(
     let ended = threads.run(Box::new(move || drop(sender.send(job()))));
     Box::pin(async move {
         ended.await;
-        result.try_recv().unwrap_or_else(|_| Err(Error::Failed("a thread has ended before its work".into())))
+        result.try_recv().unwrap_or_else(|_| Err(Error::Failed("a thread exited before finishing its work".into())))
     })
 }
 

@@ -125,7 +125,7 @@ impl Writer {
     pub(crate) fn allocate(&mut self, disk: &Disk, key: &Key, offset: u64, length: u64) -> Result<(), Error> {
         disk.go_on()?;
         let open = self.open(disk, key)?;
-        disk.at("make room in", key.place(), |_| open.file.allocate(offset, length))
+        disk.at("allocate space in", key.place(), |_| open.file.allocate(offset, length))
     }
 
     fn open(&mut self, disk: &Disk, key: &Key) -> Result<&mut Open, Error> {
@@ -141,7 +141,7 @@ impl Writer {
             }
             opened => opened?,
         };
-        let size = disk.at("look at", place, |_| file.about())?.stamp.size;
+        let size = disk.at("stat", place, |_| file.about())?.stamp.size;
         Ok(self.open.insert(Open { key: key.clone(), file, size, written: size, write_behind: WriteBehind::default() }))
     }
 

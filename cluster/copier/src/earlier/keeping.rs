@@ -228,7 +228,7 @@ fn expire_notes(notes: &mut Notes, copies: &BTreeSet<WallTime>, now: WallTime, a
 
 /// The stored index of the generation that is still in the files.
 fn outgoing_index(disk: &Disk) -> Result<Index, Error> {
-    Index::read(disk, INDEX)?.ok_or_else(|| Error::Failed("the list of the files was lost during the copy".into()))
+    Index::read(disk, INDEX)?.ok_or_else(|| Error::Failed("the file index was lost during the copy".into()))
 }
 
 /// Adds the generation that is still in the files to the catalog.
@@ -248,7 +248,8 @@ fn list_outgoing(disk: &Disk, vault: &mut Vault, copy: EarlierCopy) -> Result<()
 
 fn waits_for_release(why: &str) -> Error {
     Error::NoRoom(format!(
-        "new copies wait, so that one from before a loss of data can stay: {why}. Free some room, or release held copies"
+        "new copies are paused to preserve a copy from before a data loss: {why}. Free some disk space, or release \
+         held copies"
     ))
 }
 

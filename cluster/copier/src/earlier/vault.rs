@@ -86,7 +86,7 @@ fn index_name(taken: WallTime) -> Vec<u8> {
 }
 
 fn damaged(disk: &Disk) -> Error {
-    Error::Unsound(format!("{} is damaged. Remove it, which gives up the earlier copies", disk.name(CATALOG)))
+    Error::Unsound(format!("{} is damaged. Remove it, which discards the earlier copies", disk.name(CATALOG)))
 }
 
 impl Catalog {
@@ -190,7 +190,7 @@ impl Vault {
         let missing = room::shortfall(disk, Root::Own, bytes).unwrap_or(bytes).div_ceil(1 << 20).max(1);
         let place = self.overflow.as_deref().unwrap_or("the node's data directory");
         Error::NoRoom(format!(
-            "the restore needs {missing} MiB more on the disk of {place}, {purpose}. Free that space"
+            "the restore needs {missing} MiB more on the disk of {place} {purpose}. Free up that much space"
         ))
     }
 
