@@ -293,12 +293,15 @@ impl Sources {
             return Ok((state_directory(given), "$STATE_DIRECTORY"));
         }
         if self.root {
-            return Ok((PathBuf::from("/var/lib/postroad"), "default as root"));
+            return Ok((PathBuf::from("/var/lib/postroad"), "default for root"));
         }
         match self.user_directory("XDG_STATE_HOME", ".local/state") {
-            Some(directory) => Ok((directory.join("postroad"), "default of this user")),
-            None => Err(Failure::failed("NO_DATA_DIRECTORY", "this user has no home directory for data")
-                .hint("Give a data directory with --data")),
+            Some(directory) => Ok((directory.join("postroad"), "default for this user")),
+            None => Err(Failure::failed(
+                "NO_DATA_DIRECTORY",
+                "no default data directory, because this user has no home directory",
+            )
+            .hint("Specify a data directory with --data")),
         }
     }
 }
@@ -328,7 +331,7 @@ pub fn load(sources: &Sources) -> Result<Loaded, Failure> {
 fn unexpanded(data: &Path) -> Option<String> {
     (data.starts_with("~") || data.starts_with("$HOME") || data.starts_with("${HOME}")).then(|| {
         let data = quoted_path(&Path::new(".").join(data));
-        format!("the data directory is {data}, not in the home directory: stop the node, and move it there")
+        format!("the data directory is {data}, which is not in the home directory: stop the node and move it there")
     })
 }
 
@@ -362,7 +365,7 @@ pub fn invalid(complaints: &[ConfigError], example: &str) -> Failure {
     let failure =
         Failure::failed("CONFIG_INVALID", message).details(json!({ "errors": details, "count": complaints.len() }));
     if complaints.iter().any(|error| error.is_unknown_name) {
-        return failure.hint(format!("Every key with its default: {example}"));
+        return failure.hint(format!("To list all keys and their defaults, run: {example}"));
     }
     failure
 }

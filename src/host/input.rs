@@ -43,15 +43,18 @@ pub fn decode(bytes: &[u8]) -> io::Result<String> {
     let utf16 = |bytes: &[u8], unit: fn([u8; 2]) -> u16| {
         let (pairs, rest) = bytes.as_chunks::<2>();
         let text = String::from_utf16(&pairs.iter().copied().map(unit).collect::<Vec<_>>()).ok();
-        text.filter(|_| rest.is_empty()).ok_or_else(|| invalid("it is damaged UTF-16; save it as UTF-8".to_owned()))
+        text.filter(|_| rest.is_empty())
+            .ok_or_else(|| invalid("it contains invalid UTF-16; save it as UTF-8".to_owned()))
     };
     match bytes {
-        [0xff, 0xfe, 0, 0, ..] | [0, 0, 0xfe, 0xff, ..] => Err(invalid("it is in UTF-32; save it as UTF-8".to_owned())),
+        [0xff, 0xfe, 0, 0, ..] | [0, 0, 0xfe, 0xff, ..] => {
+            Err(invalid("it is encoded as UTF-32; save it as UTF-8".to_owned()))
+        }
         [0xff, 0xfe, rest @ ..] => utf16(rest, u16::from_le_bytes),
         [0xfe, 0xff, rest @ ..] => utf16(rest, u16::from_be_bytes),
         [0xef, 0xbb, 0xbf, bytes @ ..] | bytes => str::from_utf8(bytes).map(str::to_owned).map_err(|error| {
             let line = bytes[..error.valid_up_to()].split(|byte| *byte == b'\n').count();
-            invalid(format!("line {line} is not UTF-8, perhaps Windows-1252; save the file as UTF-8"))
+            invalid(format!("line {line} is not valid UTF-8 (it may be Windows-1252); save the file as UTF-8"))
         }),
     }
 }
@@ -83,9 +86,9 @@ mod tests {
             assert_eq!(read_secret(&path).unwrap(), " hüsh ", "{bytes:?}");
         }
         for (bytes, expected) in [
-            (&b"a\nh\xfcsh"[..], "line 2 is not UTF-8"),
-            (b"\xff\xfeh\0\n", "it is damaged UTF-16"),
-            (b"\xff\xfe\0\0h\0\0\0", "it is in UTF-32"),
+            (&b"a\nh\xfcsh"[..], "line 2 is not valid UTF-8"),
+            (b"\xff\xfeh\0\n", "it contains invalid UTF-16"),
+            (b"\xff\xfe\0\0h\0\0\0", "it is encoded as UTF-32"),
         ] {
             let error = decode(bytes).unwrap_err().to_string();
             assert!(error.starts_with(expected), "{error}");

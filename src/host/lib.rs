@@ -12,9 +12,7 @@
 //! | [`api`] | Code shared by a node's API and a balancer's admin port, such as Unix sockets |
 
 #[cfg(not(target_os = "linux"))]
-compile_error!(
-    "postroad runs on Linux: its clock, sockets and locks are Linux's; use a container or a virtual machine"
-);
+compile_error!("postroad requires Linux for its clock, sockets and locks; use a container or a virtual machine");
 
 pub mod api;
 pub mod config;

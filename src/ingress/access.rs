@@ -33,7 +33,7 @@ const SHOWN_CHARS_MAX: usize = 200;
 const ABANDONED: u16 = 499;
 
 /// The logged reason for a truncated response when neither the replica nor the request body failed.
-const NOT_TAKEN: &str = "the client has left, or has read nothing for http.client_timeout_seconds";
+const NOT_TAKEN: &str = "the client disconnected, or stopped reading for http.client_timeout_seconds";
 
 /// The log entry for one request. It is written when this value is dropped.
 #[derive(Debug)]
@@ -136,7 +136,7 @@ impl LoggedBody {
     fn fail(&mut self, error: ContentError) -> Result<Frame<Bytes>, ContentError> {
         let of_client = error.downcast_ref::<BodyError>().copied();
         if let Some(entry) = &mut self.entry {
-            let blame = if of_client.is_some() { "" } else { "the replica has not sent its whole answer: " };
+            let blame = if of_client.is_some() { "" } else { "incomplete response from the replica: " };
             entry.reason = Some(format!("{blame}{error}"));
         }
         let status = of_client.map_or(StatusCode::BAD_GATEWAY, BodyError::status);

@@ -53,8 +53,10 @@ impl Reply {
 
     const fn overloaded(overload: Overload) -> Self {
         match overload {
-            Overload::Client => Self::new(StatusCode::TOO_MANY_REQUESTS, "its client exceeds http.client_requests_max"),
-            Overload::Node => Self::new(StatusCode::SERVICE_UNAVAILABLE, "this node exceeds http.connections_max"),
+            Overload::Client => {
+                Self::new(StatusCode::TOO_MANY_REQUESTS, "the client exceeded http.client_requests_max")
+            }
+            Overload::Node => Self::new(StatusCode::SERVICE_UNAVAILABLE, "this node exceeded http.connections_max"),
         }
     }
 }
@@ -77,16 +79,19 @@ fn check(client: &Client, head: &Parts) -> Result<(), Reply> {
         return Err(Reply::overloaded(overload));
     }
     if head.extensions.get::<InvalidTarget>().is_some() {
-        return Err(Reply::bad_request("its target is invalid, or the end of the request before it is in doubt"));
+        return Err(Reply::bad_request("invalid request target, or ambiguous framing of the previous request"));
     }
     if head.method == Method::CONNECT {
         return Err(Reply::new(StatusCode::METHOD_NOT_ALLOWED, "this is not an open proxy"));
     }
     if head.headers.len() > FIELDS_MAX {
-        return Err(Reply::new(StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE, "it has too many headers"));
+        return Err(Reply::new(StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE, "too many request headers"));
     }
     if has_unknown_coding(&head.headers) {
-        return Err(Reply::new(StatusCode::NOT_IMPLEMENTED, "its body has a transfer coding other than chunked"));
+        return Err(Reply::new(
+            StatusCode::NOT_IMPLEMENTED,
+            "unsupported transfer coding in the request: only chunked is allowed",
+        ));
     }
     Ok(())
 }
@@ -102,7 +107,7 @@ fn decide(
 ) -> Result<RequestPermit, Reply> {
     let target = RequestPath::parse(head.uri.path()).map_err(Reply::bad_request)?;
     if let Some(text) = node.components().certificates.answer(origin.host(), &target.routed) {
-        return Err(Reply { content: Some(text.into()), ..Reply::new(StatusCode::OK, "it is an ACME challenge") });
+        return Err(Reply { content: Some(text.into()), ..Reply::new(StatusCode::OK, "ACME challenge") });
     }
     let snapshot = node.context().snapshot();
     let view = snapshot.as_ref().map(|accepted| &accepted.content.workloads);
@@ -111,9 +116,12 @@ fn decide(
         let is_served = view.is_some_and(|view| route::has_host(view, origin.host()));
         // A browser reuses a connection for any name that its certificate covers, and opens a new one after a 421.
         if !is_served && client.server_name.get().is_some_and(|name| !name.eq_ignore_ascii_case(origin.host())) {
-            return Err(Reply::new(StatusCode::MISDIRECTED_REQUEST, "its connection was made for another name"));
+            return Err(Reply::new(
+                StatusCode::MISDIRECTED_REQUEST,
+                "the host does not match the connection's TLS server name",
+            ));
         }
-        return Err(Reply::new(StatusCode::NOT_FOUND, "no workload or link has this address here"));
+        return Err(Reply::new(StatusCode::NOT_FOUND, "no workload or link has this address on this node"));
     };
     *route = Some(HttpRoute::new(view, found));
     let address = found.address;
@@ -127,7 +135,7 @@ fn decide(
         let path = target.for_program(address);
         let rest = path.strip_prefix(&address.path).unwrap_or(&path);
         let location = route::location(view, to, client.policy.tls_port, rest, head.uri.query());
-        return Err(redirect(location, "its address is a redirect"));
+        return Err(redirect(location, "this address is a redirect"));
     }
     if body.is_too_large() {
         return Err(Reply::new(BodyError::TooLarge.status(), BodyError::TooLarge.reason()));
@@ -150,19 +158,19 @@ fn origin_form(uri: &Uri, path: &str) -> Result<Uri, Reply> {
         return Ok(same.clone().into());
     }
     let text = uri.query().map_or_else(|| path.to_owned(), |query| format!("{path}?{query}"));
-    Uri::try_from(text).map_err(|_| Reply::bad_request("its target is not a path"))
+    Uri::try_from(text).map_err(|_| Reply::bad_request("the request target is not a path"))
 }
 
 fn redirect_to_tls(host: &str, port: u16, uri: &Uri) -> Reply {
     let port = if port == 443 { String::new() } else { format!(":{port}") };
     let rest = uri.path_and_query().map_or("/", |rest| rest.as_str());
-    redirect(format!("https://{host}{port}{rest}"), "it needs TLS")
+    redirect(format!("https://{host}{port}{rest}"), "this address requires HTTPS")
 }
 
 /// Uses 308, because it makes the client keep its method and body. A 301 does not (RFC 9110, 15.4).
 fn redirect(location: String, reason: &'static str) -> Reply {
     match HeaderValue::try_from(location) {
         Ok(location) => Reply { location: Some(location), ..Reply::new(StatusCode::PERMANENT_REDIRECT, reason) },
-        Err(_) => Reply::bad_request("its target is not a path"),
+        Err(_) => Reply::bad_request("the request target is not a path"),
     }
 }

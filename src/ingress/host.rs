@@ -8,7 +8,7 @@ use hyper::{
     http::request::Parts,
 };
 
-const INVALID: &str = "its host is not a valid name";
+const INVALID: &str = "invalid host name";
 
 /// A lowercase host name without a trailing dot, or an IP address, with an optional port.
 #[derive(Clone, Debug)]
@@ -25,7 +25,7 @@ impl Host {
         let mut lines = head.headers.get_all(header::HOST).iter();
         let line = lines.next();
         if lines.next().is_some() {
-            return Err("it names several hosts");
+            return Err("multiple Host headers");
         }
         match (head.uri.authority(), line) {
             (Some(authority), _) if line.is_some() || head.version != Version::HTTP_11 => {
@@ -33,7 +33,7 @@ impl Host {
             }
             (_, Some(line)) => Self::parse(line).map(Some),
             _ if head.version == Version::HTTP_10 => Ok(None),
-            _ => Err("it names no host"),
+            _ => Err("missing Host header"),
         }
     }
 

@@ -63,7 +63,7 @@ impl InterimCount<'_> {
     pub(super) fn add(&mut self, mut answer: Response<()>) -> Result<(), &'static str> {
         self.count += 1;
         if self.count > INTERIM_MAX {
-            return Err("it sends more than 16 interim answers");
+            return Err("more than 16 interim responses");
         }
         // The ingress handles `Expect` itself, and a protocol switch is not an interim response.
         if matches!(answer.status(), StatusCode::CONTINUE | StatusCode::SWITCHING_PROTOCOLS) {

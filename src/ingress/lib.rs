@@ -71,7 +71,9 @@ const STOP_GRACE: Grace = Grace { streams: Duration::ZERO, requests: Duration::f
 pub fn check(config: &Http) -> Result<(), Failure> {
     if config.listen.is_some() && config.listen == config.listen_tls {
         let message = "http.listen and http.listen_tls are the same address";
-        return Err(Failure::failed("CONFIG_INVALID", message).hint("Give each its own port, as 80 and 443"));
+        return Err(
+            Failure::failed("CONFIG_INVALID", message).hint("Use a different port for each, such as 80 and 443")
+        );
     }
     pages::ErrorPages::read(config.error_pages.as_deref())?;
     certificates::check(config)
@@ -132,7 +134,7 @@ impl HttpServer {
         let ports = Arc::new(HttpPorts { listeners, certificates });
         let behavior = Listeners::new(&wanted, mistake.map(|failure| failure.message));
         if let Err(reason) = routing.start_ingress(behavior, ports.clone()) {
-            tracing::error!(reason, "the ingress did not start");
+            tracing::error!(reason, "the ingress failed to start");
         }
         Self { node: Arc::clone(node), ports, open, proxy }
     }

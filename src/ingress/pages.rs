@@ -28,7 +28,7 @@ impl ErrorPages {
             room -= page.len() as u64;
             pages.0.insert(name.to_owned(), page.into());
         }
-        if pages.0.is_empty() { Err(unusable(directory, "it has no page")) } else { Ok(pages) }
+        if pages.0.is_empty() { Err(unusable(directory, "it contains no error pages")) } else { Ok(pages) }
     }
 
     pub(super) fn of(&self, name: &Name) -> Option<&Bytes> {
@@ -37,8 +37,16 @@ impl ErrorPages {
 }
 
 fn unusable(path: &Path, why: impl Display) -> Failure {
-    Failure::failed("CONFIG_INVALID", format!("http.error_pages cannot use {}: {why}", path.display())).hint(format!(
-        "Name a directory with default.html, or NAME.html for a workload or link, of at most {} MiB in all",
+    Failure::failed(
+        "CONFIG_INVALID",
+        format!(
+            "could not use {} for http.error_pages: {why}",
+            path.display()
+        ),
+    )
+    .hint(format!(
+        "Use a directory that contains default.html, or NAME.html for a workload or link. The total size is limited to \
+         {} MiB",
         BYTES_MAX >> 20
     ))
 }
@@ -55,7 +63,7 @@ mod tests {
             ErrorPages::read(Some(directory.path()))
         };
         let [shop, wiki] = ["shop", "wiki"].map(|name| name.parse().unwrap());
-        assert!(with("notes.txt").unwrap_err().message.ends_with("it has no page"));
+        assert!(with("notes.txt").unwrap_err().message.ends_with("it contains no error pages"));
         assert_eq!(with("shop.html").unwrap().of(&wiki), None);
         let pages = with("default.html").unwrap();
         assert_eq!([&shop, &wiki].map(|name| pages.of(name).unwrap()), ["shop.html", "default.html"]);

@@ -12,7 +12,7 @@ use std::{borrow::Cow, iter};
 use percent_encoding::percent_decode_str;
 use postroad_cluster::workload::ingress::HttpAddress;
 
-const LEAVES: &str = "its path leaves its folder";
+const LEAVES: &str = "the request path escapes its directory";
 
 /// A path without `..` segments.
 #[derive(Debug)]
@@ -28,7 +28,7 @@ impl<'a> RequestPath<'a> {
     /// resolve.
     pub(super) fn parse(path: &'a str) -> Result<Self, &'static str> {
         if !path.starts_with('/') && path != "*" {
-            return Err("its target is not a path");
+            return Err("the request target is not a path");
         }
         if is_plain(path) {
             return Ok(Self { routed: path.into(), written: path.into() });

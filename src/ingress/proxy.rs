@@ -263,9 +263,7 @@ impl Outcome {
             Ok(response) if may_pass_on(&response, wants_upgrade) => {
                 return Self { response, node, tries, reason: None };
             }
-            Ok(_) => {
-                (StatusCode::BAD_GATEWAY, "the replica switched to a protocol that it was not asked for".to_owned())
-            }
+            Ok(_) => (StatusCode::BAD_GATEWAY, "the replica switched to a protocol that was not requested".to_owned()),
             Err(failure) => failure,
         };
         let mut response = own_answer(status, None);

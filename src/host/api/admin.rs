@@ -86,9 +86,9 @@ fn json(status: StatusCode, body: &serde_json::Value) -> Response {
 /// Fails if no balancer listens there or the balancer does not respond.
 pub async fn ask(address: SocketAddr) -> Result<Output, Failure> {
     let absent = |error: std::io::Error| {
-        Failure::unreachable(format!("no balancer answers on {address}: {error}")).hint(
-            "Start it: postroad balancer database --config proxy.toml; or give its port with --admin. A media \
-             balancer has an admin port only if it was started with --admin; for a cluster's media balancers: \
+        Failure::unreachable(format!("could not connect to a balancer on {address}: {error}")).hint(
+            "Start it with postroad balancer database --config proxy.toml, or pass its port with --admin. A media \
+             balancer has an admin port only if it was started with --admin. For a cluster's media balancers, run: \
              postroad media status",
         )
     };
@@ -97,10 +97,10 @@ pub async fn ask(address: SocketAddr) -> Result<Output, Failure> {
         let request = exchange::request(Method::GET, "/status", None, "")?;
         let response = exchange::exchange(stream, request)
             .await
-            .map_err(|error| Failure::unreachable(format!("the balancer on {address} stopped answering: {error}")))?;
+            .map_err(|error| Failure::unreachable(format!("the balancer on {address} stopped responding: {error}")))?;
         exchange::parse(response.status().as_u16(), response.body())
     };
     let expired =
-        |_| Failure::timed_out(format!("the balancer on {address} did not answer in {} s", TIMEOUT.as_secs()));
+        |_| Failure::timed_out(format!("the balancer on {address} did not respond within {} s", TIMEOUT.as_secs()));
     tokio::time::timeout(TIMEOUT, exchange).await.map_err(expired)?
 }

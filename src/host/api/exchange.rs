@@ -19,7 +19,7 @@ pub fn request(method: Method, path: &str, body: Option<&Value>, known: &str) ->
         .header(header::CONTENT_TYPE, "application/json");
     let request = if known.is_empty() { request } else { request.header(header::IF_NONE_MATCH, known) };
     let request = request.body(Full::new(bytes));
-    request.map_err(|error| Failure::usage(format!("{path:?} is not a path of the API: {error}")))
+    request.map_err(|error| Failure::usage(format!("{path:?} is not a valid API path: {error}")))
 }
 
 /// Sends one request over an open connection. An error means that the peer stopped responding.

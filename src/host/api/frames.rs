@@ -83,7 +83,7 @@ impl Frame {
 
     /// Reads one frame. Not cancel safe: dropping the future loses a partly read frame.
     pub async fn read(from: &mut (impl AsyncRead + Unpin)) -> io::Result<Self> {
-        let malformed = || io::Error::new(io::ErrorKind::InvalidData, "a frame is malformed");
+        let malformed = || io::Error::new(io::ErrorKind::InvalidData, "malformed frame");
         let mut head = [0; HEAD_BYTES];
         from.read_exact(&mut head).await?;
         let [kind, length @ ..] = head;

@@ -97,7 +97,7 @@ pub fn bind(path: &Path) -> Result<UnixListener, Failure> {
         return Ok(listener);
     }
     if std::os::unix::net::UnixStream::connect(&short).is_ok() {
-        let message = format!("another process listens on {shown}");
+        let message = format!("another process is listening on {shown}");
         return Err(
             Failure::refused("SOCKET_IN_USE", message).hint("Stop that process, or set api.socket to another path")
         );
@@ -124,7 +124,7 @@ pub fn remove(path: &Path) {
     }
     let removed = short(path).and_then(|(short, _directory)| std::fs::remove_file(short));
     if let Err(error) = removed {
-        tracing::warn!(%error, socket = %path.display(), "cannot remove the API's socket");
+        tracing::warn!(%error, socket = %path.display(), "could not remove the API socket");
     }
 }
 

@@ -20,7 +20,7 @@ pub(super) fn read(sources: &Sources, values: &mut file::Values) -> Vec<ConfigEr
             Err(wrong) => {
                 let shown = match key.kind {
                     keys::Kind::Number { .. } if text.parse::<i128>().is_ok() => text.to_owned(),
-                    kind if kind.is_secret() => "not shown".to_owned(),
+                    kind if kind.is_secret() => "invalid (value not shown)".to_owned(),
                     _ => secrecy::shown_value(text),
                 };
                 let message = format!("{} is {shown}, {wrong}", key.path());

@@ -87,8 +87,8 @@ fn has_its_values(text: &str) -> bool {
 pub fn unreadable(what: &str, path: &Path, error: &io::Error, example: &str) -> Failure {
     let hint = match error.kind() {
         io::ErrorKind::NotFound => format!("Create one: {example} > {}", quoted_path(path)),
-        io::ErrorKind::PermissionDenied => "Run as a user who may read it".to_owned(),
-        _ => format!("For a template: {example}"),
+        io::ErrorKind::PermissionDenied => "Run the command as a user who can read the file".to_owned(),
+        _ => format!("To print a template, run: {example}"),
     };
     Failure::failed("CONFIG_UNREADABLE", format!("could not read {what} {}: {error}", path.display())).hint(hint)
 }
@@ -102,10 +102,8 @@ pub(super) fn parse<'a>(
     // The parser panics on some invalid texts, such as `==)` before two carriage returns and `..=`.
     let (span, message) = match catch_unwind(AssertUnwindSafe(|| Document::parse(text))) {
         Ok(Ok(document)) => return Ok(document),
-        Ok(Err(error)) => {
-            (error.span(), format!("this is not valid TOML: {}", error.message().trim().replace('\n', "; ")))
-        }
-        Err(_) => (None, "this is not valid TOML, and the parser cannot say where".to_owned()),
+        Ok(Err(error)) => (error.span(), format!("invalid TOML: {}", error.message().trim().replace('\n', "; "))),
+        Err(_) => (None, "invalid TOML at an unknown position".to_owned()),
     };
     let lines = Lines::new(path, text);
     let span = span.unwrap_or(0..0);
@@ -118,20 +116,22 @@ pub(super) fn parse<'a>(
 /// Explains a character that was probably pasted from a web page, chat or word processor. Most of these are invisible.
 fn pasted_cause(line: &str) -> Option<String> {
     if line.trim_start().starts_with("```") {
-        return Some("the line is a code fence of Markdown, so remove it".to_owned());
+        return Some("remove this line, which is a Markdown code fence".to_owned());
     }
     line.chars().zip(1_usize..).find_map(|(letter, column)| {
         let (what, step) = match letter {
-            '\u{a0}' | '\u{202f}' => ("a no-break space", "type a plain space"),
-            '\u{2000}'..='\u{200a}' | '\u{3000}' => ("a typographic space", "type a plain space"),
+            '\u{a0}' | '\u{202f}' => ("a no-break space", "replace it with a plain space"),
+            '\u{2000}'..='\u{200a}' | '\u{3000}' => ("a typographic space", "replace it with a plain space"),
             '\u{200b}'..='\u{200f}' | '\u{2060}' => ("an invisible character", "remove it"),
             '\u{feff}' => ("a byte order mark", "remove it"),
-            '\u{2018}'..='\u{201f}' | '«' | '»' => ("a typographic quotation mark", "type a straight one"),
-            '\u{ff01}'..='\u{ff5e}' => ("a full-width character", "type it in ASCII"),
-            '\r' => ("a carriage return without a line feed", "save the file with Unix or Windows line ends"),
+            '\u{2018}'..='\u{201f}' | '«' | '»' => {
+                ("a typographic quotation mark", "replace it with a straight quote")
+            }
+            '\u{ff01}'..='\u{ff5e}' => ("a full-width character", "replace it with its ASCII equivalent"),
+            '\r' => ("a carriage return without a line feed", "save the file with Unix or Windows line endings"),
             _ => return None,
         };
-        Some(format!("column {column} has {what}, so {step}"))
+        Some(format!("column {column} contains {what}; {step}"))
     })
 }
 
@@ -193,13 +193,13 @@ impl Reader<'_> {
                     let known = self.schema.sections();
                     let meant = match keys::closest_match(section, known.iter().copied()) {
                         Some(nearest) => format!("did you mean [{nearest}]?"),
-                        None => format!("there are {}", known.join(", ")),
+                        None => format!("valid sections are {}", known.join(", ")),
                     };
-                    self.unknown(&span, format!("section [{section}] is unknown; {meant}"));
+                    self.unknown(&span, format!("unknown section [{section}]; {meant}"));
                 }
                 (None, None) => {
-                    let sentence = format!("{section} is in no section{}", self.elsewhere(section));
-                    self.complain(&span, sentence, "every key belongs to a section");
+                    let sentence = format!("{section} is not in a section{}", self.elsewhere(section));
+                    self.complain(&span, sentence, "every key must be in a section");
                 }
             }
         }
@@ -215,14 +215,14 @@ impl Reader<'_> {
                 let meant = match keys::closest_match(name, known.clone()) {
                     Some(nearest) => format!("; did you mean {nearest}?"),
                     None if !self.elsewhere(name).is_empty() => self.elsewhere(name),
-                    None => format!("; [{section}] has {}", known.collect::<Vec<_>>().join(", ")),
+                    None => format!("; valid keys in [{section}] are {}", known.collect::<Vec<_>>().join(", ")),
                 };
-                self.unknown(&key_span(table, name, item), format!("{section}.{name} is unknown{meant}"));
+                self.unknown(&key_span(table, name, item), format!("unknown key {section}.{name}{meant}"));
                 continue;
             };
             if name != key.name && table.contains_key(key.name) {
                 let sentence =
-                    format!("{section}.{name} is the old name of {}, which is set too; remove it", key.path());
+                    format!("{section}.{name} is the old name of {}, and both are set; remove the old key", key.path());
                 self.complain(&key_span(table, name, item), sentence, "");
                 continue;
             }
@@ -264,7 +264,7 @@ impl Reader<'_> {
     /// Returns a hint that names the section containing the key `name`, if there is one.
     fn elsewhere(&self, name: &str) -> String {
         match self.schema.keys.iter().find(|key| key.name == name) {
-            Some(key) => format!("; it belongs to [{}]", key.section),
+            Some(key) => format!("; it belongs in [{}]", key.section),
             None => String::new(),
         }
     }
@@ -273,8 +273,10 @@ impl Reader<'_> {
 /// Validates `item` and returns its value. The error describes what was found and what was expected.
 pub(super) fn check(kind: Kind, item: &Item) -> Result<Value, String> {
     match (item.as_str(), item.as_integer(), item.as_bool()) {
-        (Some(text), ..) if kind.is_secret() => kind.check_text(text).map_err(|wrong| format!("not shown, {wrong}")),
-        _ if kind.is_secret() => Err(format!("not shown, {}", kind.expected())),
+        (Some(text), ..) if kind.is_secret() => {
+            kind.check_text(text).map_err(|wrong| format!("invalid (value not shown), {wrong}"))
+        }
+        _ if kind.is_secret() => Err(format!("invalid (value not shown), {}", kind.expected())),
         (Some(text), ..) => kind.check_text(text).map_err(|wrong| format!("{}, {wrong}", shown_value(text))),
         (_, Some(number), _) if kind == Kind::Name => Err(format!("{number} without quotes, {}", kind.expected())),
         (_, Some(number), _) if matches!(kind, Kind::Text | Kind::Choice(_)) => {
@@ -301,11 +303,11 @@ pub(super) fn key_span(table: &dyn TableLike, name: &str, item: &Item) -> Range<
 
 pub(super) fn found(item: &Item) -> &'static str {
     match item.type_name() {
-        "string" => "a text",
-        "integer" => "a whole number",
-        "float" => "a number with a fraction",
-        "boolean" => "true or false",
-        "datetime" => "a time",
+        "string" => "a string",
+        "integer" => "an integer",
+        "float" => "a decimal number",
+        "boolean" => "a boolean",
+        "datetime" => "a date or time",
         "array" => "a list",
         "array of tables" => "a list of sections",
         _ => "a section",
@@ -320,6 +322,6 @@ mod tests {
     fn a_text_on_which_the_parser_panics_is_refused() {
         let content = read(&keys::NODE, Path::new("postroad.toml"), "==)\r\r..=");
         assert_eq!(content.errors.len(), 1, "{:?}", content.errors);
-        assert!(content.errors[0].message.contains("not valid TOML"), "{:?}", content.errors);
+        assert!(content.errors[0].message.contains("invalid TOML"), "{:?}", content.errors);
     }
 }

@@ -10,7 +10,8 @@ pub(super) fn conflicts(values: &Values) -> Vec<ConfigError> {
     }
     let conflict = |(section, name): (&'static str, &'static str)| {
         let (_, location) = values.get(&(section, name)).filter(|(value, _)| !is(value, "off"))?;
-        let message = format!("{section}.{name} cannot be set on a protected relay; remove it, or relay.protected");
+        let message =
+            format!("{section}.{name} cannot be set on a protected relay; remove either this key or relay.protected");
         Some(ConfigError::new(location.clone(), message, "it lets the cluster run programs on this host".to_owned()))
     };
     [("workload", "run"), ("update", "keys")].into_iter().filter_map(conflict).collect()

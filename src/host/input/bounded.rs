@@ -33,8 +33,9 @@ pub fn read_bytes(path: &Path, bytes_max: u64) -> io::Result<Vec<u8>> {
     if found.is_dir() {
         return Err(io::Error::new(ErrorKind::IsADirectory, "it is a directory, not a file"));
     }
-    let too_large =
-        || io::Error::new(ErrorKind::FileTooLarge, format!("it has more than {}, the limit", format::bytes(bytes_max)));
+    let too_large = || {
+        io::Error::new(ErrorKind::FileTooLarge, format!("it exceeds the size limit of {}", format::bytes(bytes_max)))
+    };
     if found.is_file() && found.len() > bytes_max {
         return Err(too_large());
     }
@@ -47,14 +48,17 @@ pub fn read_bytes(path: &Path, bytes_max: u64) -> io::Result<Vec<u8>> {
         match limited.read_to_end(&mut bytes) {
             Ok(_) if bytes.len() as u64 > bytes_max => return Err(too_large()),
             Ok(_) if is_silent && !has_writer && bytes.is_empty() => {
-                return Err(io::Error::new(ErrorKind::TimedOut, "it is a pipe that nobody writes to"));
+                return Err(io::Error::new(ErrorKind::TimedOut, "it is a pipe with no writer"));
             }
             Ok(_) => return Ok(bytes),
             Err(error) if error.kind() == ErrorKind::WouldBlock => has_writer = true,
             Err(error) => return Err(error),
         }
         if !is_readable_by(&file, start + PIPE_TIMEOUT)? {
-            let why = format!("it is a pipe or a device that has not ended after {}", format::duration(PIPE_TIMEOUT));
+            let why = format!(
+                "it is a pipe or device that did not reach end of file within {}",
+                format::duration(PIPE_TIMEOUT)
+            );
             return Err(io::Error::new(ErrorKind::TimedOut, why));
         }
     }
@@ -89,10 +93,10 @@ mod tests {
         File::create(&large).unwrap().set_len(100_000_000).unwrap();
         mkfifoat(CWD, &pipe, Mode::RUSR | Mode::WUSR).unwrap();
         for (path, expected) in [
-            (large.as_path(), "it has more than 1 KiB, the limit"),
-            (Path::new("/dev/zero"), "it has more than 1 KiB, the limit"),
+            (large.as_path(), "it exceeds the size limit of 1 KiB"),
+            (Path::new("/dev/zero"), "it exceeds the size limit of 1 KiB"),
             (folder.path(), "it is a directory, not a file"),
-            (pipe.as_path(), "it is a pipe that nobody writes to"),
+            (pipe.as_path(), "it is a pipe with no writer"),
         ] {
             assert_eq!(read_bytes(path, 1_024).unwrap_err().to_string(), expected);
         }

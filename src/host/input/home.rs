@@ -27,9 +27,7 @@ pub fn expand_home(path: &Path) -> io::Result<PathBuf> {
         }
         first => match first.strip_prefix('~').map(|user| home_of(User::from_name(user))) {
             Some(Some(home)) => Ok(home),
-            Some(None) if !is_alone => {
-                Err("there is no user with the name that follows ~; your own home directory is ~/")
-            }
+            Some(None) if !is_alone => Err("the name after ~ is not a known user; use ~/ for your own home directory"),
             _ => return Ok(path.to_owned()),
         },
     };

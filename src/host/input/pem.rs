@@ -11,7 +11,7 @@ use crate::output::shell::quoted_path;
 /// The maximum size of a PEM file. The bundle of all public CAs is about 250 KiB.
 pub const BYTES_MAX: u64 = 4 << 20;
 
-const DAMAGED: &str = "its PEM is damaged or cut off; copy it again, with its BEGIN and END lines";
+const DAMAGED: &str = "the PEM data is corrupt or truncated; copy it again, including the BEGIN and END lines";
 
 /// Reads all certificates in a file.
 ///
@@ -61,30 +61,29 @@ fn read(path: &Path) -> io::Result<String> {
 
 fn encrypted(text: &str, path: &Path) -> Option<String> {
     let is_encrypted = text.contains("BEGIN ENCRYPTED PRIVATE KEY") || text.contains("Proc-Type: 4,ENCRYPTED");
-    is_encrypted.then(|| {
-        format!("its private key is encrypted; this prints it decrypted: openssl pkey -in {}", quoted_path(path))
-    })
+    is_encrypted
+        .then(|| format!("the private key is encrypted; to decrypt it, run: openssl pkey -in {}", quoted_path(path)))
 }
 
 /// Builds the error for a file that does not contain the wanted kind of PEM section.
 fn lacks(wanted: &str, text: &str, path: &Path) -> io::Error {
-    let convert = |command: &str| format!("; this prints it in PEM: openssl {command} -in {}", quoted_path(path));
+    let convert = |command: &str| format!("; to convert it, run: openssl {command} -in {}", quoted_path(path));
     let others = [
         ("CERTIFICATE REQUEST-----", "certificate request", String::new()),
         ("BEGIN PKCS7-----", "PKCS#7 bundle", convert("pkcs7 -print_certs")),
-        ("BEGIN TRUSTED CERTIFICATE-----", "certificate with OpenSSL's trust settings", convert("x509")),
-        ("BEGIN OPENSSH PRIVATE KEY-----", "key of OpenSSH", String::new()),
+        ("BEGIN TRUSTED CERTIFICATE-----", "certificate with OpenSSL trust settings", convert("x509")),
+        ("BEGIN OPENSSH PRIVATE KEY-----", "key in OpenSSH format", String::new()),
         ("PRIVATE KEY-----", "private key", String::new()),
         ("BEGIN CERTIFICATE-----", "certificate", String::new()),
         ("PUBLIC KEY-----", "public key", String::new()),
     ];
     invalid(match others.into_iter().find(|(label, ..)| text.contains(label)) {
         Some((_, found, _)) if found == wanted => {
-            format!("its {wanted} is damaged, or of a type that TLS does not use")
+            format!("the {wanted} is corrupt, or its type is not supported by TLS")
         }
-        Some((_, found, step)) => format!("it has a {found}, not a {wanted}{step}"),
+        Some((_, found, step)) => format!("it contains a {found}, not a {wanted}{step}"),
         None if text.trim().is_empty() => "it is empty".to_owned(),
-        None => format!("it has no {wanted} in PEM, which begins with a line -----BEGIN"),
+        None => format!("it contains no PEM {wanted} (expected a line that starts with -----BEGIN)"),
     })
 }
 
@@ -98,13 +97,13 @@ fn binary_format(bytes: &[u8], path: &Path) -> Option<String> {
     let outer = sequence(bytes)?;
     let (format, command) = match (outer, sequence(outer)) {
         ([INTEGER, 1, 3, ..], _) => ("a PKCS#12 archive (.p12 or .pfx)", "pkcs12 -nodes"),
-        ([INTEGER, 1, ..], _) => ("a private key in DER", "pkey -inform DER"),
-        ([IDENTIFIER, ..], _) => ("a PKCS#7 bundle in DER", "pkcs7 -inform DER -print_certs"),
-        (_, Some([IDENTIFIER, ..])) => ("an encrypted or a public key in DER", "pkcs8 -inform DER"),
-        (_, Some(_)) => ("a certificate in DER", "x509 -inform DER"),
+        ([INTEGER, 1, ..], _) => ("a DER-encoded private key", "pkey -inform DER"),
+        ([IDENTIFIER, ..], _) => ("a DER-encoded PKCS#7 bundle", "pkcs7 -inform DER -print_certs"),
+        (_, Some([IDENTIFIER, ..])) => ("a DER-encoded encrypted key or public key", "pkcs8 -inform DER"),
+        (_, Some(_)) => ("a DER-encoded certificate", "x509 -inform DER"),
         _ => return None,
     };
-    Some(format!("it is {format}, not PEM; this prints it in PEM: openssl {command} -in {}", quoted_path(path)))
+    Some(format!("it is {format}, not PEM; to convert it, run: openssl {command} -in {}", quoted_path(path)))
 }
 
 /// Returns the bytes after the tag and length of an ASN.1 sequence.

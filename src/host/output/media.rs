@@ -10,7 +10,7 @@ pub fn mark_drained(report: &mut BalancerReport, table: Option<&Table>) {
     for (name, _) in table.iter().flat_map(|table| &table.relays).filter(|(_, relay)| relay.drain) {
         if let Some(health) = report.relays.get_mut(name).filter(|health| health.state < RelayState::Draining) {
             health.state = RelayState::Draining;
-            health.reason = String::from("the table drains it");
+            health.reason = String::from("drain is set in the media table");
         }
     }
 }

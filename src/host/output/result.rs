@@ -89,7 +89,7 @@ pub fn print(result: &Result<Output, Failure>, json: bool) -> ExitCode {
         Err(error) if error.kind() == io::ErrorKind::BrokenPipe => exit,
         Err(error) => {
             // If standard error is closed too, there is nowhere to report it.
-            let _ = line(io::stderr(), &format!("could not write the answer: {error}"));
+            let _ = line(io::stderr(), &format!("could not write the output: {error}"));
             Kind::Failed.exit_status().into()
         }
         Ok(()) => exit,
@@ -117,7 +117,9 @@ fn safe_json(value: &Value) -> String {
 /// Returns a hint for tracing a change, shown only on a terminal. Scripts get the trace ID from the JSON.
 fn follow(output: &Output) -> String {
     let trace = output.trace.filter(|_| io::stdout().is_terminal() && !output.human.is_empty());
-    trace.map_or_else(String::new, |trace| Style::of_terminal().dim(format!("See its steps: postroad trace {trace}")))
+    trace.map_or_else(String::new, |trace| {
+        Style::of_terminal().dim(format!("To see the steps, run: postroad trace {trace}"))
+    })
 }
 
 /// Prints an error in the command line, or the requested help.

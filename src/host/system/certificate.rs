@@ -61,8 +61,10 @@ impl CertificateFiles {
             })),
             (None, None) if console.listen.ip().is_loopback() => Ok(None),
             (None, None) => {
-                let message =
-                    format!("console.listen is {}, which other machines can reach, without TLS", console.listen);
+                let message = format!(
+                    "console.listen is {}, which other machines can reach, but TLS is not configured",
+                    console.listen
+                );
                 Err(Failure::refused("CONSOLE_NO_TLS", message).hint(
                     "Listen on 127.0.0.1 and use ssh -L 9440:127.0.0.1:9440 HOST, or set console.certificate and console.key",
                 ))
@@ -82,15 +84,19 @@ impl CertificateFiles {
         let Self { section, certificate, key, .. } = self;
         let wrong = |path: &Path, error: &dyn std::fmt::Display| {
             Failure::failed(self.unusable, format!("could not use {}: {error}", path.display())).hint(format!(
-                "{section}.certificate and {section}.key are PEM files: the chain, leaf first, and its key"
+                "{section}.certificate must be a PEM certificate chain, leaf first, and {section}.key must be its PEM \
+                 private key"
             ))
         };
         if let Some(pipe) = [certificate, key].into_iter().find(|path| is_named_pipe(path)) {
-            return Err(wrong(pipe, &"it is a pipe, but must be a regular file, since it is reloaded when it changes"));
+            return Err(wrong(pipe, &"it must be a regular file, not a pipe, because it is reloaded when it changes"));
         }
         let chain = pem::read_certificates(certificate).map_err(|error| {
             if pem::read_private_key(certificate).is_ok() && pem::read_certificates(key).is_ok() {
-                let why = format!("it has the private key and {} the certificate, so they are swapped", key.display());
+                let why = format!(
+                    "the files are swapped: this file contains the private key, and {} contains the certificate",
+                    key.display()
+                );
                 return wrong(certificate, &why);
             }
             wrong(certificate, &error)
@@ -102,7 +108,7 @@ impl CertificateFiles {
             return Err(Failure::refused(self.exposed, message).hint(format!("Run: chmod 600 {}", quoted_path(key))));
         }
         let signer = crypto::ring::default_provider().key_provider.load_private_key(private).map_err(|_| {
-            wrong(key, &"its key must be RSA with 2,048 to 4,096 bits, ECDSA with P-256 or P-384, or Ed25519")
+            wrong(key, &"the key must be RSA with 2,048 to 4,096 bits, ECDSA with P-256 or P-384, or Ed25519")
         })?;
         let certified = CertifiedKey::new(chain, signer);
         match certified.keys_match() {
@@ -111,9 +117,9 @@ impl CertificateFiles {
                 let mut each =
                     certified.cert.iter().map(|one| CertifiedKey::new(vec![one.clone()], Arc::clone(&certified.key)));
                 let why = if each.any(|one| one.keys_match().is_ok()) {
-                    "its chain is in the wrong order: this host's own certificate must come first".to_owned()
+                    "the chain is in the wrong order: this host's own certificate must come first".to_owned()
                 } else {
-                    format!("the key in {} belongs to another certificate", key.display())
+                    format!("the key in {} does not match the certificate", key.display())
                 };
                 Err(wrong(certificate, &why))
             }
@@ -130,7 +136,7 @@ pub fn from_pem(pem: &[u8]) -> Result<Arc<CertifiedKey>, String> {
     let chain = CertificateDer::pem_slice_iter(pem).collect::<Result<Vec<_>, _>>();
     // The parser's errors may quote a line of the key.
     let (Ok(chain), Ok(private)) = (chain, PrivateKeyDer::from_pem_slice(pem)) else {
-        return Err("its PEM is damaged".to_owned());
+        return Err("the PEM data is corrupt".to_owned());
     };
     let key = CertifiedKey::from_der(chain, private, &crypto::ring::default_provider());
     key.map(Arc::new).map_err(|error| error.to_string())
@@ -188,14 +194,14 @@ impl ServerCertificate {
             Ok(found) => {
                 *failed = None;
                 if found.cert != read(&self.current).cert {
-                    tracing::info!(certificate = %self.files.certificate.display(), "the new certificate is in use");
+                    tracing::info!(certificate = %self.files.certificate.display(), "loaded the new certificate");
                     *write(&self.current) = found;
                 }
             }
             Err(failure) => {
                 let message = failure.to_string();
                 if failed.as_ref() != Some(&message) {
-                    tracing::warn!(code = %failure.code, "{failure}. The last certificate stays in use");
+                    tracing::warn!(code = %failure.code, "{failure}. Keeping the previous certificate");
                 }
                 *failed = Some(message);
             }

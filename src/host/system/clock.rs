@@ -184,5 +184,5 @@ impl Drop for Sleep {
 
 /// Converts an error from starting the clock into a user-facing failure.
 pub fn no_clock(error: impl std::fmt::Display) -> Failure {
-    Failure::failed("NO_CLOCK", format!("the system provides no timer: {error}"))
+    Failure::failed("NO_CLOCK", format!("could not create a timer: {error}"))
 }

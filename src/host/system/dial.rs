@@ -24,7 +24,7 @@ use tokio::{
 const ADDRESSES_PER_FAMILY_MAX: usize = 8;
 
 /// The error message for a server that does not respond.
-pub const NO_ANSWER: &str = "no answer in time";
+pub const NO_ANSWER: &str = "timed out";
 
 /// The limit on concurrent lookups. Each holds a thread until the system's resolver gives up, even if its caller no
 /// longer waits. The limit is half of tokio's 512 threads, so that a few unanswered names do not delay the others.
@@ -120,7 +120,7 @@ pub fn plain(error: &io::Error) -> String {
         ConnectionRefused => ProbeError::CONNECTION_REFUSED,
         ConnectionReset | ConnectionAborted => "connection reset",
         BrokenPipe | UnexpectedEof => "the server closed the connection",
-        HostUnreachable => "no route to the host",
+        HostUnreachable => "no route to host",
         NetworkUnreachable => "network unreachable",
         TimedOut => NO_ANSWER,
         _ => return error.to_string(),

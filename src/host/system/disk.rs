@@ -92,11 +92,14 @@ impl DiskError {
                 format!("Run the command as the owner, or change the owner: chown -R {user} {}", quoted_path(path))
             }
             Self::Exposed { path, wanted, .. } => {
-                format!("chmod {wanted:o} {}; renew the keys if others may have read them", quoted_path(path))
+                format!(
+                    "Run chmod {wanted:o} {}, and renew the keys if other users may have read them",
+                    quoted_path(path)
+                )
             }
             Self::NoDirectory(_) => "Choose another directory with --data".to_owned(),
             Self::System { .. } => {
-                "Check that the disk is mounted and has free space, and that this user may write there".to_owned()
+                "Check that the disk is mounted, has free space and is writable by this user".to_owned()
             }
         }
     }

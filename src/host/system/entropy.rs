@@ -51,7 +51,7 @@ impl Entropy for SystemEntropy {
                 Ok(count) => filled += count,
                 Err(rustix::io::Errno::INTR) => {}
                 // Without randomness there are no keys and no secret tokens: continuing would be worse than stopping.
-                Err(error) => panic!("the system returns no random bytes: {error}"),
+                Err(error) => panic!("could not get random bytes from the system: {error}"),
             }
         }
     }

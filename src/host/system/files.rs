@@ -70,7 +70,7 @@ impl SystemFiles {
             Root::Data(root) => self.paths.get(root),
             Root::Own => self.own.as_ref(),
         };
-        path.map(PathBuf::as_path).ok_or_else(|| io::Error::other("there is no such root"))
+        path.map(PathBuf::as_path).ok_or_else(|| io::Error::other("no such volume or directory"))
     }
 
     /// Returns an `O_PATH` descriptor for `place`, without following a symbolic link.
@@ -141,7 +141,7 @@ fn find(path: &Path) -> io::Result<OwnedFd> {
 fn not_found_through_link(error: Errno) -> io::Error {
     match error {
         Errno::LOOP => Errno::NOTDIR.into(),
-        Errno::NOSYS => io::Error::new(io::ErrorKind::Unsupported, "copies need Linux 5.6 or later"),
+        Errno::NOSYS => io::Error::new(io::ErrorKind::Unsupported, "copies require Linux 5.6 or later"),
         other => other.into(),
     }
 }
@@ -154,7 +154,7 @@ fn resolved(path: &Path) -> io::Result<PathBuf> {
     }
     match (path.parent(), path.file_name()) {
         (Some(parent), Some(name)) if path.is_absolute() => Ok(resolved(parent)?.join(name)),
-        _ => Err(io::Error::new(io::ErrorKind::InvalidInput, format!("{} is no absolute path", path.display()))),
+        _ => Err(io::Error::new(io::ErrorKind::InvalidInput, format!("{} is not an absolute path", path.display()))),
     }
 }
 
@@ -162,7 +162,7 @@ fn expect(found: &OwnedFd, kinds: &[Kind]) -> io::Result<()> {
     if kinds.contains(&about(&stat(found, c"")?).kind) {
         return Ok(());
     }
-    Err(io::Error::new(io::ErrorKind::NotFound, "it is another kind of file"))
+    Err(io::Error::new(io::ErrorKind::NotFound, "unexpected file type"))
 }
 
 /// Opens exactly the inode that was found, even if its name now refers to a different inode. Does not wait for a

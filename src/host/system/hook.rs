@@ -52,7 +52,7 @@ pub async fn run(program: &Path, variables: &[(&str, String)], input: &[u8]) -> 
         match ended {
             None => sleep(CHECK_INTERVAL).await,
             Some(ended) if ended.success() => return Ok(()),
-            Some(ended) => return Err(format!("{shown} ended with {ended}; its own message is in the node's log")),
+            Some(ended) => return Err(format!("{shown} failed with {ended}; see the node's log for its error output")),
         }
     }
 }

@@ -41,7 +41,7 @@ pub fn start_in(log: &Log, file: Option<&Path>) -> Result<(), Failure> {
         Some(path) => {
             let opened = OpenOptions::new().create(true).append(true).mode(0o640).open(path);
             let unwritable = |error| {
-                Failure::failed("LOG_UNWRITABLE", format!("could not open the log {}: {error}", path.display()))
+                Failure::failed("LOG_UNWRITABLE", format!("could not open the log file {}: {error}", path.display()))
             };
             (Box::new(opened.map_err(unwritable)?), false)
         }
@@ -83,7 +83,7 @@ pub fn follow(LogSettings { is_json, level, file }: &LogSettings) {
     if let Err(failure) = start_in(&log, file.as_deref())
         && start_in(&log, None).is_ok()
     {
-        tracing::warn!("the supervisor logs to standard error: {failure}");
+        tracing::warn!("the supervisor will log to standard error: {failure}");
     }
 }
 
@@ -97,7 +97,7 @@ fn tell_supervisor(settings: LogSettings) {
 pub fn set_level(level: &str) {
     let Some((handle, started)) = FILTER.get() else { return };
     if let Err(error) = handle.reload(filter(level)) {
-        tracing::warn!(%error, "cannot change the level of the log");
+        tracing::warn!(%error, "could not change the log level");
     }
     tell_supervisor(LogSettings { level: level.to_owned(), ..started.clone() });
 }

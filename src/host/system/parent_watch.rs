@@ -23,7 +23,7 @@ pub async fn parent_exited() {
             let _ = end.await;
         }
         Err(error) => {
-            tracing::warn!(%error, "cannot watch standard input: this node does not stop with its parent");
+            tracing::warn!(%error, "this node will not stop when its parent exits: could not watch standard input");
             std::future::pending::<()>().await;
         }
     }

@@ -56,8 +56,7 @@ fn runtime(name: &str, threads: usize) -> Result<Runtime, Failure> {
     if let (Ok(runtime), Some(link)) = (&runtime, link()) {
         link.watch_runtime(runtime.handle());
     }
-    runtime
-        .map_err(|error| Failure::failed("NO_RUNTIME", format!("the system provides no threads for {name}: {error}")))
+    runtime.map_err(|error| Failure::failed("NO_RUNTIME", format!("could not start threads for {name}: {error}")))
 }
 
 #[cfg(test)]

@@ -11,7 +11,7 @@ use super::{parent_watch::parent_exited, systemd};
 use crate::output::errors::Failure;
 
 fn listen(kind: SignalKind) -> Result<Signal, Failure> {
-    signal(kind).map_err(|error| Failure::failed("NO_SIGNALS", format!("the system delivers no signals: {error}")))
+    signal(kind).map_err(|error| Failure::failed("NO_SIGNALS", format!("could not install a signal handler: {error}")))
 }
 
 /// The signals that stop a process.
@@ -94,13 +94,13 @@ impl BalancerSignals {
             biased;
             _ = self.stop.next() => Ok(()),
             () = parent_exited() => Ok(()),
-            exit = ended => Err(format!("the balancer's actors have stopped: {exit:?}")),
+            exit = ended => Err(format!("the balancer stopped unexpectedly: {exit:?}")),
             never = self.reload.serve(reload) => match never {},
         };
         systemd::stopping();
         watchdog.abort();
         result.map_err(|message| {
-            Failure::failed("BALANCER_FAILED", message).hint("The log has the cause; start it again")
+            Failure::failed("BALANCER_FAILED", message).hint("Check the log for the cause, then restart the balancer")
         })
     }
 }

@@ -86,7 +86,7 @@ fn tell(state: &str) {
         return;
     }
     if let Err(error) = send(&socket, state) {
-        tracing::warn!(%error, socket = %socket.display(), "cannot notify systemd: {state}");
+        tracing::warn!(%error, socket = %socket.display(), "could not notify systemd: {state}");
     }
 }
 

@@ -32,7 +32,7 @@ pub fn trusting(roots: &[Vec<u8>]) -> Result<ClientConfig, String> {
     let mut store = RootCertStore::empty();
     for root in roots {
         let added = store.add(CertificateDer::from(root.as_slice()));
-        added.map_err(|error| format!("a root certificate cannot be read: {error}"))?;
+        added.map_err(|error| format!("could not read a root certificate: {error}"))?;
     }
     let builder = ClientConfig::builder_with_provider(Arc::new(crypto::ring::default_provider()));
     let builder = builder.with_safe_default_protocol_versions().map_err(|error| error.to_string())?;

@@ -54,10 +54,10 @@ impl BodyError {
 
     pub(crate) const fn reason(self) -> &'static str {
         match self {
-            Self::TooLarge => "its body is larger than http.body_bytes_max",
-            Self::Silent => "its body has paused for longer than http.client_timeout_seconds",
-            Self::Incomplete => "the client has not sent the whole request",
-            Self::Lost => "its collected body cannot be read from this node's disk",
+            Self::TooLarge => "the request body exceeds http.body_bytes_max",
+            Self::Silent => "the request body stalled for longer than http.client_timeout_seconds",
+            Self::Incomplete => "the client sent an incomplete request",
+            Self::Lost => "could not read the buffered request body from this node's disk",
         }
     }
 }

@@ -134,7 +134,7 @@ impl OpenConnections {
         let rest = requests.saturating_sub(streams);
         for (stage, lasts) in [(Stage::Draining, streams), (Stage::ClosingStreams, rest), (Stage::Cut, CUT_WITHIN)] {
             if stage == Stage::Cut {
-                tracing::warn!("HTTP requests that have not ended after {} s are cut off", requests.as_secs());
+                tracing::warn!("aborting HTTP requests that did not finish within {} s", requests.as_secs());
             }
             for cohort in &cohorts {
                 cohort.send_modify(|now| *now = stage.max(*now));

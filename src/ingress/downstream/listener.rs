@@ -115,7 +115,7 @@ impl HttpListener {
             None
         };
         let (listener, keeping) =
-            kept::tcp(address).map_err(|error| format!("cannot accept HTTP requests on {address}: {error}"))?;
+            kept::tcp(address).map_err(|error| format!("could not listen for HTTP requests on {address}: {error}"))?;
         let socket = Arc::new(Socket { listener, _keeping: keeping, tls });
         *state = State::Open(Arc::clone(&socket));
         Ok(socket)
@@ -144,7 +144,7 @@ impl HttpListener {
                 }
                 Ok((tcp, peer)) => self.spawn_client(tcp, peer.ip(), tls.clone(), member),
                 Err(error) => {
-                    tracing::warn!(address = %self.port.address, %error, "cannot accept an HTTP client");
+                    tracing::warn!(address = %self.port.address, %error, "could not accept an HTTP connection");
                     drop(member);
                     sleep(ERROR_PAUSE).await;
                 }
@@ -173,7 +173,7 @@ impl HttpListener {
                 Ok(visitor) => listener.spawn_client(tcp, visitor, tls, member),
                 // Health checks just connect and disconnect.
                 Err(error) if error == ProxyHeaderError::Ended || !listener.policy.logs => {}
-                Err(error) => tracing::info!(%peer, "a connection from http.proxy_protocol_from was closed: {error}"),
+                Err(error) => tracing::info!(%peer, "closed a connection from http.proxy_protocol_from: {error}"),
             }
         });
     }

@@ -100,7 +100,7 @@ async fn handshake(
     TimeoutStream::get_ref(&*tcp).peek(&mut first).await?;
     // An HTTP method starts with an uppercase letter, and a TLS record never does.
     if first[0].is_ascii_uppercase() {
-        log_refusal(client, StatusCode::BAD_REQUEST, "it was sent to http.listen_tls without TLS");
+        log_refusal(client, StatusCode::BAD_REQUEST, "plain HTTP request sent to http.listen_tls");
         close(ClientStream::new(tcp, client, false), client, Some(NEEDS_TLS)).await;
         return Ok(None);
     }

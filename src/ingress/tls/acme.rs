@@ -70,7 +70,8 @@ impl SystemOrder {
             return Ok(None);
         };
         let challenge = authorization.challenge(ChallengeType::Http01);
-        let mut challenge = challenge.ok_or_else(|| Setback::authority("the authority offers no HTTP-01 challenge"))?;
+        let mut challenge =
+            challenge.ok_or_else(|| Setback::authority("the CA does not offer an HTTP-01 challenge"))?;
         if responds {
             challenge.set_ready().await.map_err(setback)?;
         }
@@ -131,7 +132,8 @@ impl AcmeOrder for SystemOrder {
                     .find_map(|challenge| challenge.error.clone()),
                 None => None,
             };
-            let unexplained = || Setback::Other(FailureCause::Validation, "the authority rejects the proof".to_owned());
+            let unexplained =
+                || Setback::Other(FailureCause::Validation, "the CA rejected the challenge response".to_owned());
             Err(problem.as_ref().map_or_else(unexplained, refused))
         })
     }
@@ -149,7 +151,7 @@ impl AcmeOrder for SystemOrder {
             let chain = self.order.as_mut().expect(IN_SEQUENCE).poll_certificate(&POLLING).await.map_err(setback)?;
             let key = self.key.as_ref().expect(IN_SEQUENCE);
             let pem = SecretValue::new([key.expose(), b"\n", chain.as_bytes()].concat());
-            let unusable = |why| Setback::authority(format!("the authority's certificate is unusable: {why}"));
+            let unusable = |why| Setback::authority(format!("the CA issued an unusable certificate: {why}"));
             let expires = Held::ordered(&self.host, pem.expose()).map_err(unusable)?.validity.expires;
             Ok((pem, expires))
         })
@@ -170,7 +172,7 @@ fn refused(problem: &Problem) -> Setback {
 fn setback(error: Error) -> Setback {
     let reason = match error {
         Error::Api(problem) => return refused(&problem),
-        Error::Json(error) => format!("the authority's answer is not ACME: {error}"),
+        Error::Json(error) => format!("the CA sent an invalid ACME response: {error}"),
         other => other.to_string(),
     };
     Setback::authority(cleaned(&reason, FAILURE_CHARS_MAX))

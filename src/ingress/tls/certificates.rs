@@ -135,7 +135,7 @@ impl Follower {
             }
             match self.node.context().open(sealed).map(|pem| Held::ordered(host, pem.expose())) {
                 Some(Ok(held)) => {
-                    tracing::info!(%host, "the cluster's certificate is in use");
+                    tracing::info!(%host, "loaded the cluster's certificate");
                     ordered.insert(host.clone(), (sealed.key, Arc::new(held)));
                 }
                 Some(Err(reason)) => tracing::warn!(%host, %reason, "the cluster's certificate is unusable"),

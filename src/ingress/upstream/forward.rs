@@ -85,7 +85,7 @@ impl Forwarder {
         let answer = answer.map_err(|failure| match failure {
             Failure::Unreached(reason) => (StatusCode::SERVICE_UNAVAILABLE, reason),
             Failure::Failed(reason) => (StatusCode::BAD_GATEWAY, reason),
-            Failure::Late => (StatusCode::GATEWAY_TIMEOUT, "no answer within http.answer_timeout_seconds".to_owned()),
+            Failure::Late => (StatusCode::GATEWAY_TIMEOUT, "no response within http.answer_timeout_seconds".to_owned()),
             Failure::Incomplete(error) => (error.status(), error.to_string()),
         });
         Forwarded { answer, node, tries }

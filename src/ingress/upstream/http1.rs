@@ -178,7 +178,9 @@ impl Exchange {
             match ready!(self.poll_fill(waker, &Streak::default())) {
                 Ok(true) => {}
                 Ok(false) => {
-                    return Poll::Ready(Err(failed_after_sending("the connection was closed before the answer")));
+                    return Poll::Ready(Err(failed_after_sending(
+                        "the connection was closed before a response arrived",
+                    )));
                 }
                 Err(_) if self.stream.was_refused() => return Poll::Ready(Err(Unanswered::Refused)),
                 Err(error) => return Poll::Ready(Err(Unanswered::Sent(error.to_string()))),
@@ -239,7 +241,7 @@ impl Exchange {
     fn poll_fill(&mut self, waker: &mut Context<'_>, streak: &Streak) -> Poll<Result<bool, ContentError>> {
         let Self { stream, unread, .. } = self;
         if unread.len() >= BUFFER_BYTES_MAX {
-            return Poll::Ready(Err("the headers of its answer are larger than 64 KiB".into()));
+            return Poll::Ready(Err("the response headers exceed 64 KiB".into()));
         }
         let mut room = BUFFER_BYTES_MAX - unread.len();
         // While many responses are waiting for their clients, only fast clients get large reads.

@@ -149,7 +149,7 @@ pub(crate) async fn exchange(
     pool: Option<&Pool>,
 ) -> Answered {
     let Some(request) = request(head, &upload) else {
-        return Err(Unanswered::Unsent(Box::new(upload), "its host cannot be written in HTTP/2".to_owned()));
+        return Err(Unanswered::Unsent(Box::new(upload), "the request's host is not valid in HTTP/2".to_owned()));
     };
     let (mut answer, sending) = match connection.sender.send_request(request, upload.is_end_stream()) {
         Ok(sent) => sent,
@@ -168,7 +168,7 @@ pub(crate) async fn exchange(
                 Some(Err(error)) => Unanswered::Incomplete(error),
                 _ if connection.stream().was_refused() => Unanswered::Refused,
                 _ if connection.sender.current_max_send_streams() == STREAMS_UNKNOWN => {
-                    Unanswered::Sent(format!("{error}; it may not speak HTTP/2 without TLS"))
+                    Unanswered::Sent(format!("{error}; the replica may not support HTTP/2 without TLS"))
                 }
                 _ => Unanswered::Sent(error.to_string()),
             });

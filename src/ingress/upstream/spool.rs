@@ -45,7 +45,7 @@ impl SpoolRoom {
         let mut warned_at = lock(&self.warned_at);
         if warned_at.is_none_or(|at| at.elapsed() >= Duration::from_mins(1)) {
             *warned_at = Some(Instant::now());
-            tracing::warn!(%error, "bodies of requests are passed on without being collected");
+            tracing::warn!(%error, "forwarding request bodies without buffering");
         }
     }
 }
@@ -67,7 +67,8 @@ impl Spool {
             let path = folder.join(format!("postroad-body-{:x}", RandomState::new().hash_one(())));
             let file = File::options().read(true).write(true).create_new(true).mode(0o600).open(&path);
             let unnamed = file.and_then(|file| fs::remove_file(&path).map(|()| file));
-            unnamed.map_err(|error| io::Error::other(format!("no file can be made in {}: {error}", folder.display())))
+            unnamed
+                .map_err(|error| io::Error::other(format!("could not create a file in {}: {error}", folder.display())))
         });
         let file = Arc::new(file.await??);
         Ok(Self { file, room: Arc::clone(room), written: 0, read: 0, reading: None })
@@ -82,9 +83,7 @@ impl Spool {
         let writing = spawn_blocking(move || {
             let space = fstatvfs(&*file)?;
             if held > ALL_BYTES_MAX.min(space.f_bavail.saturating_mul(space.f_frsize).saturating_sub(FREE_BYTES_MIN)) {
-                return Err(io::Error::other(
-                    "the bodies that this node is collecting take all the room that they may",
-                ));
+                return Err(io::Error::other("this node has reached its limit for buffered request bodies"));
             }
             file.write_all_at(&piece, at)
         });

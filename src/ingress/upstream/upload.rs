@@ -209,7 +209,7 @@ impl Rest {
     fn poll_frame(&mut self, waker: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, BodyError>>> {
         if let Some(spool) = self.spool.as_mut().filter(|spool| spool.unread() > 0) {
             let piece = ready!(spool.poll_piece(waker));
-            let piece = piece.inspect_err(|error| tracing::warn!(%error, "a collected body cannot be read again"));
+            let piece = piece.inspect_err(|error| tracing::warn!(%error, "could not read a buffered request body"));
             return Poll::Ready(Some(piece.map(Frame::data).map_err(|_| BodyError::Lost)));
         }
         self.spool = None;

@@ -33,8 +33,12 @@ pub(super) fn why_impossible(text: &str) -> Option<&'static str> {
 /// `ADDRESS_INVALID`.
 pub fn refuse_impossible(text: &str) -> Result<(), Failure> {
     let Some(why) = why_impossible(text.trim()) else { return Ok(()) };
-    Err(Failure::new(code::ADDRESS_INVALID.kind(), code::ADDRESS_INVALID, format!("{text:?} cannot be dialled: {why}"))
-        .hint("Write HOST:PORT, such as relay.example.org:9443, 192.0.2.7:9443 or [2001:db8::7]:9443"))
+    Err(Failure::new(
+        code::ADDRESS_INVALID.kind(),
+        code::ADDRESS_INVALID,
+        format!("{text:?} is not a connectable address: {why}"),
+    )
+    .hint("Use HOST:PORT, such as relay.example.org:9443, 192.0.2.7:9443 or [2001:db8::7]:9443"))
 }
 
 /// Replaces a wildcard address by the loopback address, which is where Linux sends a connection to it.

@@ -107,7 +107,9 @@ impl Kind {
         Ok(match self {
             Self::Path => {
                 let path = expand_home(Path::new(text)).map_err(|error| format!("but {error}"))?;
-                path.into_os_string().into_string().map_err(|_| "but the home directory's name is not UTF-8")?
+                path.into_os_string()
+                    .into_string()
+                    .map_err(|_| "but the path of the home directory is not valid UTF-8")?
             }
             Self::UnixSocket => trimmed.strip_prefix("unix://").unwrap_or(trimmed).to_owned(),
             Self::Text | Self::Secret => text.to_owned(),
@@ -183,8 +185,8 @@ impl Kind {
     /// Validates an integer.
     pub fn check_number(self, number: i128) -> Result<Value, String> {
         match self {
-            Self::Number { min, .. } if number < i128::from(min) => Err(format!("at least {min}")),
-            Self::Number { max, .. } if number > i128::from(max) => Err(format!("at most {max}")),
+            Self::Number { min, .. } if number < i128::from(min) => Err(format!("must be at least {min}")),
+            Self::Number { max, .. } if number > i128::from(max) => Err(format!("must be at most {max}")),
             Self::Number { .. } => Ok(Value::Number(number as u64)),
             Self::SocketAddress => Err(u16::try_from(number).map_or_else(|_| self.expected(), with_address)),
             _ => Err(self.expected()),
@@ -199,7 +201,9 @@ impl Kind {
                 "must be the absolute path of a socket on this host, of at most {SOCKET_BYTES_MAX} bytes, such as \
                  /run/docker.sock"
             ),
-            Self::Name => "must be a name: 1 to 63 of a-z, 0-9 and -, not beginning or ending with -".to_owned(),
+            Self::Name => {
+                "must be a name: 1 to 63 characters from a-z, 0-9 and -, not beginning or ending with -".to_owned()
+            }
             Self::SocketAddress => with_address(9443),
             Self::HostPort | Self::OwnPeer => "must be HOST:PORT, such as relay-1.example.com:9443".to_owned(),
             Self::DnsName => {
@@ -208,8 +212,8 @@ impl Kind {
             Self::Number { min, max } => format!("must be a whole number from {min} to {max}"),
             Self::Choice(words) => format!("must be {}", or(words)),
             Self::Flag => "must be true or false".to_owned(),
-            Self::Secret => "must be a string in quotes that is not empty".to_owned(),
-            Self::Text => "must be a string that is not empty".to_owned(),
+            Self::Secret => "must be a non-empty string in quotes".to_owned(),
+            Self::Text => "must be a non-empty string".to_owned(),
             Self::Url(schemes) => {
                 let schemes: Vec<String> = schemes.iter().map(|scheme| format!("{scheme}://")).collect();
                 let schemes = or(&schemes.iter().map(String::as_str).collect::<Vec<_>>());
@@ -218,10 +222,10 @@ impl Kind {
                 )
             }
             Self::MailAddresses => {
-                "must be mail addresses separated by commas, such as ops@example.com, kim@example.com".to_owned()
+                "must be email addresses separated by commas, such as ops@example.com, kim@example.com".to_owned()
             }
             Self::Mailbox => {
-                "must be one mail address, such as postroad@example.com or Postroad <postroad@example.com>".to_owned()
+                "must be one email address, such as postroad@example.com or Postroad <postroad@example.com>".to_owned()
             }
             Self::PublicKeys => format!(
                 "must be at most {TRUSTED_KEYS_MAX} public keys separated by commas, each the second line of a .pub \

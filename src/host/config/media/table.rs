@@ -206,7 +206,7 @@ impl Reader {
         if relay.address.is_empty() {
             self.unread.insert(format!("{}.address", section.path));
             if self.errors.len() == errors {
-                self.key_error(section, "needs an address, as address = \"relay.example.org:4443\"");
+                self.key_error(section, "needs an address, such as address = \"relay.example.org:4443\"");
             }
         }
         let name = section.key.parse().ok();
@@ -221,7 +221,7 @@ impl Reader {
         let mut pins = BTreeMap::new();
         for entry in self.section(section) {
             match (entry.key.parse::<Namespace>(), self.value(&entry, Kind::Name)) {
-                (Err(error), _) => self.key_error(&entry, &format!("is wrong: {error}")),
+                (Err(error), _) => self.key_error(&entry, &format!("is invalid: {error}")),
                 (Ok(namespace), _) if pins.contains_key(&namespace) => {
                     self.errors.push((entry.key_span, format!("{} pins {namespace} a second time", entry.path)));
                 }
@@ -263,7 +263,7 @@ impl Reader {
 
     fn list<T: FromStr>(&mut self, entry: &Entry<'_>, kind: Kind) -> Vec<T> {
         let Some(list) = entry.item.as_array() else {
-            self.error(entry, entry.span(), &format!("is {}, must be a list in [ and ]", found(entry.item)));
+            self.error(entry, entry.span(), &format!("is {}, must be a list in square brackets", found(entry.item)));
             return Vec::new();
         };
         let element = |value: &Value| {
@@ -294,9 +294,9 @@ impl Reader {
 
     fn unknown_key(&mut self, entry: &Entry<'_>, known: &[&str]) {
         let meant = match closest_match(entry.key, known.iter().copied()) {
-            _ if top_keys().contains(&entry.key) => "it belongs before the first section".to_owned(),
+            _ if top_keys().contains(&entry.key) => "it must come before the first section".to_owned(),
             Some(nearest) => format!("did you mean {nearest}?"),
-            None => format!("there are {}", known.join(", ")),
+            None => format!("valid keys are {}", known.join(", ")),
         };
         self.unknown.insert(entry.key_span.start);
         self.key_error(entry, &format!("is unknown; {meant}"));

@@ -66,7 +66,7 @@ impl TrustStore {
         let authorities = match (read, kept.take()) {
             (Ok(authorities), _) => authorities,
             (Err(why), Some((_, old))) => {
-                tracing::warn!(%why, "using the authorities that this host trusted before");
+                tracing::warn!(%why, "could not reload the trusted CAs, keeping the previous ones");
                 old
             }
             (Err(why), None) => return Err(why),
@@ -82,7 +82,9 @@ fn read_authorities() -> Result<Arc<WebPkiServerVerifier>, String> {
     roots.add_parsable_certificates(found.certs);
     if roots.is_empty() {
         let why = found.errors.first().map(|error| format!(" ({error})")).unwrap_or_default();
-        return Err(format!("this host trusts no authority{why}: install ca-certificates, or set SSL_CERT_FILE"));
+        return Err(format!(
+            "this host has no trusted CA certificates{why}: install ca-certificates, or set SSL_CERT_FILE"
+        ));
     }
     let verifier =
         WebPkiServerVerifier::builder_with_provider(Arc::new(roots), Arc::new(crypto::ring::default_provider()));
@@ -197,7 +199,7 @@ impl ServerCertVerifier for Verifier {
             }
             Trusted::Fingerprint(pinned) => match HEXLOWER.encode(&postroad_trust::sha256(&[certificate])) {
                 found if found.eq_ignore_ascii_case(pinned) => Ok(ServerCertVerified::assertion()),
-                found => Err(Error::General(format!("its certificate has another fingerprint: {found}"))),
+                found => Err(Error::General(format!("certificate fingerprint mismatch: got {found}"))),
             },
             Trusted::Nobody(why) => Err(Error::General(why.clone())),
         };
@@ -253,7 +255,7 @@ fn refused(error: &Error) -> String {
         }
         CertificateError::NotValidYetContext { time, not_before } => {
             let wait = span(not_before.as_secs().saturating_sub(time.as_secs()));
-            format!("certificate not valid for another {wait}, if this host's clock is right")
+            format!("certificate not valid for another {wait}, unless this host's clock is wrong")
         }
         CertificateError::NotValidForNameContext { presented, .. } if !presented.is_empty() => {
             // They are written as `DnsName("a.example")` and `IpAddress(192.0.2.7)`.
@@ -268,9 +270,9 @@ fn refused(error: &Error) -> String {
         CertificateError::UnknownIssuer
         | CertificateError::BadSignature
         | CertificateError::UnsupportedSignatureAlgorithmForPublicKeyContext { .. } => {
-            "certificate of an authority that this host does not trust".to_owned()
+            "certificate signed by a CA that this host does not trust".to_owned()
         }
-        other => format!("certificate refused: {other}"),
+        other => format!("certificate rejected: {other}"),
     }
 }
 
@@ -300,14 +302,14 @@ mod tests {
             (expired(1_000_000), "certificate expired 0 seconds ago"),
             (
                 CertificateError::NotValidYetContext { time: at(60), not_before: at(180) },
-                "certificate not valid for another 2 minutes, if this host's clock is right",
+                "certificate not valid for another 2 minutes, unless this host's clock is wrong",
             ),
             (named(&["DnsName(\"other.example\")"]), "the certificate is for other.example"),
             (
                 named(&["DnsName(\"*.b.example\")", "IpAddress(192.0.2.7)"]),
                 "the certificate is for *.b.example, 192.0.2.7",
             ),
-            (CertificateError::UnknownIssuer, "certificate of an authority that this host does not trust"),
+            (CertificateError::UnknownIssuer, "certificate signed by a CA that this host does not trust"),
         ];
         for (why, expected) in cases {
             assert_eq!(refused(&Error::InvalidCertificate(why)), expected);

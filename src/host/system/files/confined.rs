@@ -35,8 +35,8 @@ impl ConfinedFiles {
     fn refusal(&self) -> io::Error {
         let FileUser { user, group, .. } = &self.user;
         let advice = format!(
-            "workload.users limits copies to the rights of the user {user}. Give the data's directory to that user on \
-             each host: mkdir -p, then chown -R {user}:{group}"
+            "workload.users restricts copies to the permissions of user {user}. On each host, create the directory for \
+             the data with mkdir -p, then run chown -R {user}:{group} on it"
         );
         io::Error::new(io::ErrorKind::PermissionDenied, advice)
     }

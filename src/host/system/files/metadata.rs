@@ -124,7 +124,7 @@ pub(super) fn describe(found: &OwnedFd, wanted: &About, attributes: &Attributes)
     let path = in_proc(found);
     let present = about(&stat(found, c"")?);
     if present.kind != wanted.kind {
-        return Err(io::Error::new(io::ErrorKind::NotFound, "it is another kind of file"));
+        return Err(io::Error::new(io::ErrorKind::NotFound, "unexpected file type"));
     }
     if (present.user, present.group) != (wanted.user, wanted.group) {
         let user = Uid::from_raw(wanted.user);

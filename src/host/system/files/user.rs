@@ -61,7 +61,7 @@ impl Drop for OwnRights {
     fn drop(&mut self) {
         if let Err(error) = self.restore() {
             // The thread would return to its pool and create the node's own files as that user.
-            tracing::error!(%error, "a thread could not return to the node's user, so the worker ends");
+            tracing::error!(%error, "aborting the worker: a thread could not switch back to the node's user");
             std::process::abort();
         }
     }

@@ -152,7 +152,7 @@ impl Channel {
 impl Partial {
     fn finish<T: DeserializeOwned>(mut self, kind: u8, text: &[u8]) -> io::Result<Received<T>> {
         if self.is_cut {
-            return Err(io::Error::other("this process has reached its limit of open files"));
+            return Err(io::Error::other("this process has reached its open file limit"));
         }
         let message = match self.descriptors.pop_if(|_| kind == IN_FILE) {
             Some(file) => serde_json::from_slice(&read_file(file)?)?,

@@ -184,7 +184,7 @@ impl Link {
             self.close(&mut stock, id);
         }
         for (kind, _) in parcels {
-            tracing::warn!(kind, "this worker has no use for some connections of the last one, so they are reset");
+            tracing::warn!(kind, "resetting connections from the previous worker that this worker does not use");
             self.tell(&Note::Taken { kind });
         }
     }

@@ -83,7 +83,7 @@ impl StopRequests {
         let (cause, is_signal) = tokio::select! {
             biased;
             name = Self::signal(&mut self.signals, &mut self.own, &mut self.forwarded) => (name, true),
-            () = &mut self.parent_exited => ("the end of the process that started it", false),
+            () = &mut self.parent_exited => ("the exit of its parent process", false),
         };
         if let Some(link) = link() {
             if is_signal {
@@ -162,17 +162,18 @@ fn refresh(files: &impl Refresh) {
     let texts = pinned::end();
     match (read, link()) {
         (Err(failure), _) => {
-            tracing::warn!(code = %failure.code, "configuration not reloaded, nothing has changed: {failure}");
+            tracing::warn!(code = %failure.code, "configuration reload failed, keeping the current configuration: \
+                {failure}");
             worker::fail(&failure);
         }
         (Ok((_, keys)), Some(link)) if !keys.is_empty() => {
-            tracing::info!("these keys have changed, and need a new worker: {}", keys.join(", "));
+            tracing::info!("changed keys require a new worker: {}", keys.join(", "));
             link.tell(&Note::Outdated);
         }
         (Ok((read, keys)), link) => {
             files.apply(read);
             if !keys.is_empty() {
-                tracing::warn!("these keys have changed, and need a restart: {}", keys.join(", "));
+                tracing::warn!("changed keys require a restart: {}", keys.join(", "));
             }
             if let Some(link) = link {
                 link.tell(&Note::Refreshed(texts));

@@ -72,7 +72,7 @@ pub fn deposit_connections(kind: &str, parcels: Vec<Connections>) -> io::Result<
     send(kind, &whole)?;
     match parcels.len() - whole.len() {
         0 => Ok(()),
-        lost => Err(io::Error::other(format!("{lost} connections are no sockets of this host"))),
+        lost => Err(io::Error::other(format!("{lost} connections are not backed by a socket on this host"))),
     }
 }
 
@@ -81,7 +81,7 @@ fn send(kind: &str, parcels: &[Lent<'_>]) -> io::Result<()> {
         return Ok(());
     }
     let file = pack(parcels)?;
-    let link = link().ok_or_else(|| io::Error::other("this process has no supervisor that could keep connections"))?;
+    let link = link().ok_or_else(|| io::Error::other("this process has no supervisor to keep its connections open"))?;
     let others = parcels.iter().flat_map(|(_, descriptors)| descriptors).map(|(descriptor, _)| *descriptor);
     let descriptors: Vec<_> = [file.as_fd()].into_iter().chain(others).collect();
     link.send(&Note::Deposit { kind: kind.to_owned() }, &descriptors)
@@ -100,7 +100,7 @@ fn pack(parcels: &[Lent<'_>]) -> io::Result<OwnedFd> {
 }
 
 fn unpack(descriptors: Vec<OwnedFd>) -> io::Result<Vec<Unpacked>> {
-    let cut = || io::Error::other("a part of them is missing");
+    let cut = || io::Error::other("the handover data is incomplete");
     let mut descriptors = descriptors.into_iter();
     let content = read_file(descriptors.next().ok_or_else(cut)?)?;
     let end = content.iter().position(|byte| *byte == b'\n').ok_or_else(cut)?;
@@ -130,7 +130,7 @@ fn receive(kind: &str) -> Vec<Unpacked> {
         link.tell(&Note::Taken { kind: kind.to_owned() });
     }
     let unpacked = deposits.into_iter().filter_map(|(_, descriptors)| {
-        unpack(descriptors).inspect_err(|error| tracing::error!(kind, %error, "cannot take over connections")).ok()
+        unpack(descriptors).inspect_err(|error| tracing::error!(kind, %error, "could not take over connections")).ok()
     });
     unpacked.flatten().collect()
 }
@@ -147,13 +147,13 @@ pub fn take(kind: &str) -> Vec<Parcel> {
 /// Like [`take`], for connections of the network port. They are registered with the current tokio runtime.
 pub fn take_connections(kind: &str) -> Vec<Connections> {
     let adopt = |(socket, peer): (OwnedFd, Option<SocketAddr>)| {
-        adopt_connection(socket, peer.ok_or_else(|| io::Error::other("it is no TCP connection"))?)
+        adopt_connection(socket, peer.ok_or_else(|| io::Error::other("not a TCP connection"))?)
     };
     let parcels = receive(kind).into_iter().filter_map(|(bytes, sockets)| {
         let connections = sockets.into_iter().map(adopt).collect::<io::Result<_>>();
         Some((
             bytes,
-            connections.inspect_err(|error| tracing::error!(kind, %error, "cannot take over a connection")).ok()?,
+            connections.inspect_err(|error| tracing::error!(kind, %error, "could not take over a connection")).ok()?,
         ))
     });
     parcels.collect()

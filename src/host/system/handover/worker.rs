@@ -38,7 +38,7 @@ pub fn adopt(descriptor: &str) -> Result<(), Failure> {
     // Otherwise the process name would be the number of the descriptor through which the binary was executed.
     let _ = rustix::thread::set_name(c"postroad-worker");
     let Received::Message(Order::Launch(launch, texts), _) = channel.receive() else {
-        return Err(no_supervisor("it has ended, or is of a release that this one does not understand"));
+        return Err(no_supervisor("the supervisor exited, or belongs to an incompatible release"));
     };
     pinned::begin(texts);
     Link::install(channel, launch);
@@ -83,8 +83,10 @@ fn wait_for_start(link: &'static Link) -> Result<(), Failure> {
                     return Ok(());
                 }
             }
-            Received::Unreadable(reason) => return Err(no_supervisor(format!("its message is lost, as {reason}"))),
-            Received::Nothing | Received::Closed => return Err(no_supervisor("it has ended")),
+            Received::Unreadable(reason) => {
+                return Err(no_supervisor(format!("could not read the supervisor's message: {reason}")));
+            }
+            Received::Nothing | Received::Closed => return Err(no_supervisor("the supervisor exited")),
         }
     }
 }
@@ -162,7 +164,7 @@ pub fn fail(failure: &Failure) {
 /// # Errors
 /// Returns `NO_SUPERVISOR` if this process is not a worker or its supervisor has exited.
 pub fn replace(request: Request) -> Result<(), Failure> {
-    let Some(link) = link() else { return Err(no_supervisor("another program has started this node")) };
+    let Some(link) = link() else { return Err(no_supervisor("this node was started by another program")) };
     // List the reload immediately, so that a caller can find its tag before the supervisor's next report arrives.
     let reload = Reload { tag: request.tag.clone(), ..Reload::default() };
     link.view.send_modify(|view| view.unconfirmed.push_back(reload));

@@ -38,7 +38,7 @@ pub(super) async fn watch(socket: Arc<AsyncFd<UdpSocket>>, mut refused: OnRefuse
             }
         }
         if began.elapsed() < FLOOD_INTERVAL {
-            tracing::warn!(seconds = FLOOD_PAUSE.as_secs(), "a flood of ICMP errors is ignored for a while");
+            tracing::warn!(seconds = FLOOD_PAUSE.as_secs(), "temporarily ignoring a flood of ICMP errors");
             queue.set_enabled(false)?;
             sleep(FLOOD_PAUSE).await;
         }

@@ -69,7 +69,7 @@ impl NetworkNamespace {
             let socket = thread::scope(|scope| {
                 let making = || within(self.file.as_deref(), || socket(address.into()));
                 let made = thread::Builder::new().spawn_scoped(scope, making)?.join();
-                made.map_err(|_| io::Error::other("its thread has failed"))?
+                made.map_err(|_| io::Error::other("the network namespace thread panicked"))?
             })?;
             socket.set_freebind_v4(true)?;
             Ok(socket)
@@ -143,7 +143,7 @@ impl NetworkNamespace {
         let Some(file) = self.file.clone() else { return work() };
         let (done, result) = oneshot::channel();
         thread::Builder::new().spawn(move || drop(done.send(within(Some(&file), work))))?;
-        result.await.map_err(|_| io::Error::other("its thread has failed"))?
+        result.await.map_err(|_| io::Error::other("the network namespace thread panicked"))?
     }
 }
 

@@ -66,7 +66,7 @@ impl SystemUdp {
             return self.send_one(&Transmit { segment_size: None, ..transmit.clone() });
         };
         if segment == 0 {
-            return Err(io::Error::new(io::ErrorKind::InvalidInput, "a UDP segment without bytes"));
+            return Err(io::Error::new(io::ErrorKind::InvalidInput, "empty UDP segment"));
         }
         let mut rest = transmit.contents;
         while !rest.is_empty() {
@@ -93,7 +93,7 @@ impl SystemUdp {
     fn send_one(&self, transmit: &Transmit<'_>) -> io::Result<()> {
         if transmit.contents.len() > UDP_PAYLOAD_BYTES_MAX {
             let length = transmit.contents.len();
-            let said = format!("a UDP packet of {length} bytes, at most {UDP_PAYLOAD_BYTES_MAX}");
+            let said = format!("a UDP packet of {length} bytes exceeds the limit of {UDP_PAYLOAD_BYTES_MAX}");
             return Err(io::Error::new(io::ErrorKind::InvalidInput, said));
         }
         let mut retries = 0;
@@ -226,8 +226,9 @@ fn grow_buffers(socket: &Socket) {
                 receive_bytes = receive,
                 send_bytes = send,
                 wanted_bytes = UDP_BUFFER_BYTES,
-                "UDP buffers are smaller than wanted, so bursts lose packets: sysctl -w net.core.rmem_max={UDP_BUFFER_BYTES} \
-                 net.core.wmem_max={UDP_BUFFER_BYTES}, or give the process CAP_NET_ADMIN"
+                "packets may be dropped during bursts, because the UDP buffers are too small. Give the process \
+                 CAP_NET_ADMIN, or run: sysctl -w net.core.rmem_max={UDP_BUFFER_BYTES} \
+                 net.core.wmem_max={UDP_BUFFER_BYTES}"
             );
         });
     }

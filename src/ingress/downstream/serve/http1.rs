@@ -60,7 +60,7 @@ pub(super) async fn serve(mut stream: ClientStream, client: &Arc<Client>, proxy:
                 log_refusal(
                     client,
                     StatusCode::REQUEST_TIMEOUT,
-                    "its head takes longer than http.client_timeout_seconds",
+                    "the request headers did not arrive within http.client_timeout_seconds",
                 );
             }
             Box::pin(close(stream, client, is_late.then_some(HEAD_TIMED_OUT))).await;
@@ -127,7 +127,7 @@ async fn until_paused(
     };
     match ended {
         Err(error) if error.is_parse_too_large() => {
-            let reason = "its head is larger than http.header_bytes_max, or has more than 100 headers";
+            let reason = "the request exceeds http.header_bytes_max, or has more than 100 headers";
             log_refusal(client, StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE, reason);
         }
         Err(error) if error.is_parse() => log_refusal(client, StatusCode::BAD_REQUEST, &error.to_string()),

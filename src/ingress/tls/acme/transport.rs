@@ -51,7 +51,7 @@ impl Transport {
     async fn send(self, request: Request<BodyWrapper<Bytes>>) -> Result<BytesResponse, String> {
         let (head, body) = request.into_parts();
         let Ok(body) = body.collect().await;
-        let unreached = |error| format!("the authority was not reached: {}", web::explain(error));
+        let unreached = |error| format!("could not reach the CA: {}", web::explain(error));
         let request = self.client.request(head.method.clone(), head.uri.to_string()).headers(head.headers);
         let mut answer = request.body(body.to_bytes()).send().await.map_err(unreached)?;
         let status = answer.status();
@@ -60,7 +60,7 @@ impl Transport {
         while let Some(chunk) = answer.chunk().await.map_err(unreached)? {
             body.extend_from_slice(&chunk);
             if body.len() > ANSWER_BYTES_MAX {
-                return Err(format!("the authority's answer has more than {} KiB", ANSWER_BYTES_MAX >> 10));
+                return Err(format!("the CA's response exceeds {} KiB", ANSWER_BYTES_MAX >> 10));
             }
         }
         let pause =
@@ -94,7 +94,7 @@ impl HttpClient for Transport {
 
 /// Validates a URL. The library panics if the directory or `newNonce` is not a valid URL.
 fn check_url(url: &str) -> Result<(), String> {
-    url.parse::<Uri>().map(drop).map_err(|error| format!("the authority's directory has an invalid URL: {error}"))
+    url.parse::<Uri>().map(drop).map_err(|error| format!("the CA's directory contains an invalid URL: {error}"))
 }
 
 /// Describes an error that the library would not understand. It parses a problem document (RFC 8555, 6.7) only in the
@@ -102,7 +102,7 @@ fn check_url(url: &str) -> Result<(), String> {
 fn unexpected(method: &Method, path: &str, status: StatusCode, body: &Value) -> Option<String> {
     let is_understood = method == Method::POST && !status.is_redirection() && body["type"].is_string();
     let detail = body["detail"].as_str().map(|detail| format!(": {detail}")).unwrap_or_default();
-    (!is_understood).then(|| format!("the authority answers {path} with status {status}{detail}"))
+    (!is_understood).then(|| format!("the CA responded to {path} with status {status}{detail}"))
 }
 
 /// Reads `Retry-After`, which is seconds or a date (RFC 9110, 10.2.3).
@@ -127,7 +127,7 @@ mod tests {
         let problem =
             serde_json::json!({ "type": "urn:ietf:params:acme:error:serverInternal", "detail": "maintenance" });
         let said = |method, body: &Value| unexpected(&method, "/dir", StatusCode::SERVICE_UNAVAILABLE, body);
-        let plain = "the authority answers /dir with status 503 Service Unavailable";
+        let plain = "the CA responded to /dir with status 503 Service Unavailable";
         assert_eq!(said(Method::GET, &problem), Some(format!("{plain}: maintenance")));
         assert_eq!(said(Method::POST, &Value::Null).as_deref(), Some(plain));
         assert_eq!(said(Method::POST, &problem), None);

@@ -16,8 +16,8 @@ use super::table::Held;
 /// expensive.
 const ENTRIES_MAX: usize = 4_000;
 
-const LAYOUT: &str = "The directory http.certificates holds only NAME.pem, NAME.crt or NAME.cer with NAME.key, and \
-                      directories with fullchain.pem and privkey.pem. All are PEM: the chain, leaf first, and its key";
+const LAYOUT: &str = "The http.certificates directory may contain only NAME.pem, NAME.crt or NAME.cer with NAME.key, \
+    and subdirectories with fullchain.pem and privkey.pem. All files must be PEM, with the leaf certificate first";
 
 /// The last usable version of each certificate file.
 #[derive(Clone, Default)]
@@ -39,7 +39,10 @@ impl Files {
         let wrong = if config.certificate.is_some() != config.key.is_some() {
             Some(("only one of http.certificate and http.key is set", "Set both, or neither"))
         } else if config.listen_tls.is_none() && (config.certificate.is_some() || config.certificates.is_some()) {
-            Some(("[http] names certificates, but http.listen_tls is not set", "Set it, for example to 0.0.0.0:443"))
+            Some((
+                "[http] configures certificates, but http.listen_tls is not set",
+                "Set it, for example to 0.0.0.0:443",
+            ))
         } else {
             None
         };
@@ -77,7 +80,7 @@ impl Files {
             let found = match load(&certificate, key, self.fallback_path() == Some(&certificate)) {
                 Ok(found) => {
                     if before.is_some_and(|before| before.key.cert != found.key.cert) {
-                        tracing::info!(certificate = %certificate.display(), "the new certificate is in use");
+                        tracing::info!(certificate = %certificate.display(), "loaded the new certificate");
                     }
                     Some(Arc::new(found))
                 }

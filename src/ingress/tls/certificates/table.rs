@@ -20,7 +20,7 @@ pub(crate) struct Held {
 impl Held {
     pub(super) fn new(key: Arc<CertifiedKey>, source: Source) -> Result<Self, String> {
         let read = key.cert.first().and_then(|leaf| server_names(leaf));
-        let (names, validity) = read.ok_or("its certificate cannot be read")?;
+        let (names, validity) = read.ok_or("could not parse the certificate")?;
         Ok(Self { key, names, validity, source })
     }
 
@@ -28,7 +28,7 @@ impl Held {
     pub(crate) fn ordered(host: &str, pem: &[u8]) -> Result<Self, String> {
         let mut held = Self::new(certificate::from_pem(pem)?, Source::Acme)?;
         held.names.retain(|name| name == host);
-        if held.names.is_empty() { Err(format!("it is not for {host}")) } else { Ok(held) }
+        if held.names.is_empty() { Err(format!("it is not valid for {host}")) } else { Ok(held) }
     }
 }
 

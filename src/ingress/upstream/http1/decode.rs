@@ -51,10 +51,10 @@ pub(super) fn head(unread: &mut Bytes, method: &Method) -> Result<Option<Head>, 
     let bytes = match ParserConfig::default().parse_response_with_uninit_headers(&mut parsed, unread, &mut fields) {
         Ok(Status::Complete(bytes)) => bytes,
         Ok(Status::Partial) => return Ok(None),
-        Err(httparse::Error::TooManyHeaders) => return Err("its answer has too many headers"),
-        Err(_) => return Err("its answer is not HTTP/1.1; a program that speaks only HTTP/2 needs --protocol h2c"),
+        Err(httparse::Error::TooManyHeaders) => return Err("too many response headers"),
+        Err(_) => return Err("the response is not HTTP/1.1; use --protocol h2c if the program speaks only HTTP/2"),
     };
-    let status = parsed.code.and_then(|code| StatusCode::from_u16(code).ok()).ok_or("its status is invalid")?;
+    let status = parsed.code.and_then(|code| StatusCode::from_u16(code).ok()).ok_or("invalid response status")?;
     let mut response = Response::new(());
     *response.status_mut() = status;
     *response.headers_mut() = header_map(unread, parsed.headers)?;
@@ -78,7 +78,7 @@ pub(super) fn head(unread: &mut Bytes, method: &Method) -> Result<Option<Head>, 
         }
         ENDED
     } else if has_unknown_coding(headers) {
-        return Err("its answer has a transfer coding other than chunked, which this node has not asked for");
+        return Err("unsupported transfer coding in the response: only chunked is allowed");
     } else if has_token(headers, header::TRANSFER_ENCODING, b"chunked") {
         keeps_open &= headers.remove(header::CONTENT_LENGTH).is_none();
         Framing::ChunkSize
@@ -95,7 +95,7 @@ fn header_map(bytes: &Bytes, fields: &[Header<'_>]) -> Result<HeaderMap, Invalid
     for Header { name, value } in fields {
         let name = HeaderName::from_bytes(name.as_bytes()).ok();
         let field = name.zip(HeaderValue::from_maybe_shared(bytes.slice_ref(value)).ok());
-        let (name, value) = field.ok_or("its answer has an invalid header")?;
+        let (name, value) = field.ok_or("invalid response header")?;
         headers.append(name, value);
     }
     Ok(headers)
@@ -129,7 +129,7 @@ fn length(headers: &mut HeaderMap) -> Result<Option<u64>, Invalid> {
     for line in headers.get_all(header::CONTENT_LENGTH) {
         for element in line.as_bytes().split(|byte| *byte == b',') {
             let named = number(element.trim_ascii()).filter(|named| length.is_none_or(|known| known == *named));
-            length = Some(named.ok_or("its answer has an invalid Content-Length")?);
+            length = Some(named.ok_or("invalid Content-Length in the response")?);
             count += 1;
         }
     }
@@ -144,7 +144,7 @@ fn length(headers: &mut HeaderMap) -> Result<Option<u64>, Invalid> {
 impl Framing {
     /// Consumes the next body frame from `unread`. Returns `None` if the body has ended or more bytes are needed.
     pub(super) fn next(&mut self, unread: &mut Bytes) -> Result<Option<Frame<Bytes>>, Invalid> {
-        const INVALID_CHUNK: Invalid = "its answer has an invalid chunk";
+        const INVALID_CHUNK: Invalid = "invalid chunk in the response";
         while *self != ENDED && !unread.is_empty() {
             match *self {
                 Self::UntilClose => return Ok(Some(Frame::data(unread.split_to(unread.len())))),
@@ -179,7 +179,7 @@ impl Framing {
 
     fn trailers(&mut self, unread: &mut Bytes) -> Result<Option<Frame<Bytes>>, Invalid> {
         let mut fields = [httparse::EMPTY_HEADER; FIELDS_MAX];
-        let parsed = httparse::parse_headers(unread, &mut fields).map_err(|_| "its answer has invalid trailers")?;
+        let parsed = httparse::parse_headers(unread, &mut fields).map_err(|_| "invalid response trailers")?;
         let Status::Complete((bytes, fields)) = parsed else { return Ok(None) };
         let trailers = if fields.is_empty() { None } else { Some(header_map(unread, fields)?) };
         unread.advance(bytes);
