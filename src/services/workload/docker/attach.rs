@@ -113,7 +113,7 @@ async fn pass_output(
         }
     }
     if let Some(Err(reason)) = end {
-        let _ = sender.send(Err(format!("the connection to the container engine broke: {reason}"))).await;
+        let _ = sender.send(Err(format!("lost the connection to the container engine: {reason}"))).await;
     }
 }
 

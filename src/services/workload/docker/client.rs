@@ -139,7 +139,7 @@ fn refusal(status: StatusCode, message: &str) -> EngineError {
     let message = ["create failed: ", "unable to start container process: "].into_iter().fold(message, cause);
     let message: String = message.trim().chars().take(MESSAGE_CHARS_MAX).collect();
     let said = if message.is_empty() { status.to_string() } else { message };
-    EngineError::new(kind, format!("the container engine answered: {said}"))
+    EngineError::new(kind, format!("the container engine reported: {said}"))
 }
 
 /// Percent-encodes a query value or a path segment.
@@ -255,8 +255,8 @@ impl Client {
             info["SecurityOptions"].as_array().is_some_and(|all| all.iter().any(|option| option == "name=rootless"));
         if is_rootless || info["CgroupDriver"] == "none" {
             return Err(EngineError::unavailable(format!(
-                "the container engine on {} is rootless or has no cgroups, so its containers cannot be fenced. Name \
-                 an engine that runs as root in workload.engine",
+                "the container engine on {} is rootless or has no cgroups, so its containers cannot be fenced. Set \
+                 workload.engine to an engine that runs as root",
                 self.socket.display()
             )));
         }
@@ -313,7 +313,9 @@ impl Client {
         let about = self.read(response).await?.success().ok().filter(|about| about["ApiVersion"].is_string());
         let about = about.ok_or_else(|| {
             let socket = self.socket.display();
-            EngineError::unavailable(format!("{socket} does not answer like Docker or Podman. Check workload.engine"))
+            EngineError::unavailable(format!(
+                "{socket} does not appear to be a Docker or Podman socket. Check workload.engine"
+            ))
         })?;
         let version = ApiVersion::choose(&about).map_err(EngineError::unavailable)?;
         *lock(&self.version) = Some(version);
@@ -355,11 +357,16 @@ impl Client {
                 )
             }
             io::ErrorKind::PermissionDenied => {
-                format!("this node may not use the container engine's socket {socket}. Run the node as root")
+                format!(
+                    "this node does not have permission to use the container engine's socket {socket}. Run the node as \
+                     root"
+                )
             }
-            io::ErrorKind::ConnectionRefused => format!("no container engine listens on {socket}. Start the engine"),
+            io::ErrorKind::ConnectionRefused => {
+                format!("no container engine is listening on {socket}. Start the engine")
+            }
             io::ErrorKind::WouldBlock => {
-                format!("the container engine on {socket} accepts no more connections. Check whether it hangs")
+                format!("the container engine on {socket} is not accepting connections. Check whether it is hung")
             }
             _ => format!("could not connect to the container engine on {socket}: {error}"),
         })
@@ -369,13 +376,13 @@ impl Client {
         let socket = self.socket.display();
         let seconds = limit.as_secs_f64();
         let message =
-            format!("the container engine on {socket} has not answered within {seconds} s. Check whether it hangs");
+            format!("the container engine on {socket} did not respond within {seconds} s. Check whether it is hung");
         EngineError::new(EngineErrorKind::Unanswered, message)
     }
 
     fn broken(&self, error: &dyn std::fmt::Display) -> EngineError {
         *lock(&self.version) = None;
-        let message = format!("the connection to the container engine on {} broke: {error}", self.socket.display());
+        let message = format!("lost the connection to the container engine on {}: {error}", self.socket.display());
         EngineError::new(EngineErrorKind::Unanswered, message)
     }
 }

@@ -122,7 +122,7 @@ fn owner(directory: &Path) -> io::Result<String> {
     let path = directory.join(OWNER_FILE);
     match fs::read_to_string(&path) {
         Ok(known) if HEXLOWER.decode(known.as_bytes()).is_ok_and(|bytes| !bytes.is_empty()) => return Ok(known),
-        Ok(_) => return Err(io::Error::other(format!("{} is damaged", path.display()))),
+        Ok(_) => return Err(io::Error::other(format!("{} is corrupt", path.display()))),
         Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
         Err(_) => {}
     }
@@ -151,7 +151,7 @@ impl SystemEngine {
             [&positions, &gate].iter().try_for_each(|path| DirBuilder::new().recursive(true).mode(0o700).create(path));
         let owner = made.and_then(|()| owner(&directory)).map_err(|error| {
             let message = format!("could not use the directory {}: {error}", directory.display());
-            Failure::failed("COPIES", message).hint("Check its owner and the disk")
+            Failure::failed("COPIES", message).hint("Check the directory's owner and the disk")
         })?;
         let client = Client::new(socket);
         let absolute = std::path::absolute(data).unwrap_or_else(|_| data.to_owned());
@@ -440,8 +440,8 @@ impl Engine for SystemEngine {
                 Err(error) if error.kind == EngineErrorKind::Missing => {
                     shared.client.get(&format!("/containers/{}/json", escaped(&container))).await?;
                     Err(EngineError::refused(
-                        "this engine cannot change a container's restart policy. Create the container again with \
-                         --restart no",
+                        "this engine cannot change a container's restart policy. Recreate the container with --restart \
+                         no",
                     ))
                 }
                 updated => updated,
@@ -462,7 +462,9 @@ impl Engine for SystemEngine {
         self.with(|shared| async move {
             // Spawn a task, so that the command is killed at its timeout even if the caller is canceled.
             let running = tokio::spawn(async move { exec::run(&shared.client, &container, command, timeout).await });
-            running.await.unwrap_or_else(|lost| Err(EngineError::unavailable(format!("the command was lost: {lost}"))))
+            running
+                .await
+                .unwrap_or_else(|lost| Err(EngineError::unavailable(format!("the command was interrupted: {lost}"))))
         })
     }
 

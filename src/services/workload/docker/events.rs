@@ -53,7 +53,7 @@ impl Events {
 async fn follow(client: &Client, wake: &watch::Sender<()>) -> Infallible {
     loop {
         let Err(error) = listen(client, wake).await;
-        tracing::debug!(%error, "no events come from the container engine");
+        tracing::debug!(%error, "not receiving events from the container engine");
         sleep(SUBSCRIBE_AGAIN).await;
     }
 }
@@ -75,7 +75,7 @@ async fn listen(client: &Client, wake: &watch::Sender<()>) -> Result<Infallible,
         let next = events.chunk().await;
         wake.send_replace(());
         if next?.is_none() {
-            return Err(EngineError::new(EngineErrorKind::Unanswered, "the engine has ended the stream"));
+            return Err(EngineError::new(EngineErrorKind::Unanswered, "the engine closed the event stream"));
         }
     }
 }

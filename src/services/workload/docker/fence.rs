@@ -75,8 +75,8 @@ impl SystemFence {
     pub fn with_program(data: &Path, program: impl Into<PathBuf>) -> Result<Self, Failure> {
         let directory = data.join(DIRECTORY);
         let replicas = Replicas::open_in(&directory, program).map_err(|error| {
-            let message = format!("could not make the directory {}: {error}", directory.display());
-            Failure::failed("COPIES", message).hint("Check its owner and the disk")
+            let message = format!("could not create the directory {}: {error}", directory.display());
+            Failure::failed("COPIES", message).hint("Check the directory's owner and the disk")
         })?;
         Ok(Self { replicas, originals: Originals::within(&directory) })
     }
@@ -96,10 +96,10 @@ fn obstacle(is_root: bool, has_cgroups: bool, kernel: &str) -> Option<(String, &
         Some(("only root can stop containers without their engine".to_owned(), hint))
     } else if !has_cgroups {
         let hint = "Boot the host with systemd.unified_cgroup_hierarchy=1";
-        Some(("containers need cgroup v2, which is not mounted".to_owned(), hint))
+        Some(("containers require cgroup v2, which is not mounted".to_owned(), hint))
     } else if version < KERNEL_MIN {
         let (major, minor) = KERNEL_MIN;
-        Some((format!("containers need Linux {major}.{minor}, and this host has {kernel}"), "Upgrade its kernel"))
+        Some((format!("containers require Linux {major}.{minor}, but this host runs {kernel}"), "Upgrade the kernel"))
     } else {
         None
     }
@@ -246,11 +246,14 @@ impl FenceHandle for Handle {
     fn gap(&self) -> Option<String> {
         let record = self.0.containers()?;
         if let Some(why) = &record.untied {
-            Some(format!("{why}, so its containers run on if the node and the keeper are both killed"))
+            Some(format!("its containers will keep running if both the node and the keeper are killed, because {why}"))
         } else if !record.original.is_empty() && cgroup::is_hybrid() {
-            Some("this host also has cgroup v1, so the original can be started by hand after it has stopped".to_owned())
+            Some(
+                "the original container can be started manually after it stops, because this host also has cgroup v1"
+                    .to_owned(),
+            )
         } else {
-            let gap = "some of its limits are not enforced: this host has no cgroups for them";
+            let gap = "some of its limits are not enforced: this host has no cgroup controllers for them";
             (!housekeeping::is_limited(&record)).then(|| gap.to_owned())
         }
     }
@@ -279,7 +282,7 @@ mod tests {
         for kernel in ["5.14.0-427.el9.x86_64", "6.1.0-18-amd64", "10.0"] {
             assert_eq!(why(true, true, kernel), None, "{kernel}");
         }
-        assert_eq!(why(true, true, "5.4.0-1").unwrap(), "containers need Linux 5.14, and this host has 5.4.0-1");
+        assert_eq!(why(true, true, "5.4.0-1").unwrap(), "containers require Linux 5.14, but this host runs 5.4.0-1");
         assert!(why(true, false, "6.1").unwrap().contains("cgroup v2"));
         assert!(why(false, true, "6.1").unwrap().contains("only root"));
     }

@@ -158,7 +158,7 @@ impl Images {
             io::Result::Ok(())
         };
         if let Err(error) = sending.await {
-            tracing::info!(%error, "an image did not reach the host that asked for it");
+            tracing::info!(%error, "could not send an image to the host that requested it");
         }
     }
 
@@ -197,7 +197,7 @@ impl Images {
             if whole.manifest.digest() == digest {
                 return Ok(whole);
             }
-            return Err(EngineError::refused("it has the image for another platform or in another format"));
+            return Err(EngineError::refused("its image is for a different platform or in a different format"));
         }
         Err(EngineError::refused(LACKING))
     }
@@ -229,8 +229,8 @@ impl Images {
         }
         if !is_native && reasons.is_empty() {
             return Err(EngineError::refused(format!(
-                "the image {} is for {}, and this host runs {}. Push an image for both platforms to a registry, or \
-                 leave this host out of --on",
+                "the image {} is for {}, but this host runs {}. Push a multi-platform image to a registry, or omit \
+                 this host from --on",
                 image.reference, image.platform, info.platform
             )));
         }
@@ -327,7 +327,7 @@ impl Images {
         // A public image needs no credentials, so unreadable credentials only matter if the pull fails.
         let login = self.0.credentials.header(&name.registry).await;
         if let Err(why) = &login {
-            tracing::warn!(registry = name.registry, why, "pulling without a login");
+            tracing::warn!(registry = name.registry, why, "pulling without credentials");
         }
         let pull = self.0.store.pull(name, login.clone().unwrap_or_default(), is_podman);
         Arrival::by(&self.0.store, name, pull).await.map_err(|error| {
@@ -335,7 +335,7 @@ impl Images {
                 ["unauthorized", "denied", "authorization failed", "credentials", "authentication"];
             let said = error.message.to_lowercase();
             let advice = match login {
-                Err(why) => format!(". No login was sent, because {why}"),
+                Err(why) => format!(". No credentials were sent, because {why}"),
                 Ok(_) if error.is_transient() || !DENIED.iter().any(|word| said.contains(word)) => String::new(),
                 Ok(_) => format!(
                     ". If the image is private, run `docker login {}` on this host; the node reads {}",

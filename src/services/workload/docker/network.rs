@@ -122,7 +122,8 @@ impl ReplicaNetwork for ContainerNetwork {
         drop(wanted);
         let watching = move || watch(&shared, number, &cgroup);
         if let Err(error) = thread::Builder::new().name("container-start".to_owned()).spawn(watching) {
-            tracing::warn!(workload = %self.0.workload, %error, "its links will open only after its start");
+            tracing::warn!(workload = %self.0.workload, %error, "the replica's links will not open until after it has \
+                started");
         }
     }
 
@@ -163,7 +164,7 @@ impl ReplicaNetwork for ContainerNetwork {
         running.retain(|container| service.is_empty() || container.service == service);
         running.retain(|container| is_chosen(&container.service, &container.id));
         Box::pin(async move {
-            let mut connected = Err(io::Error::new(io::ErrorKind::ConnectionRefused, "its container does not run"));
+            let mut connected = Err(io::Error::new(io::ErrorKind::ConnectionRefused, "its container is not running"));
             for container in running {
                 connected = match &container.namespace {
                     Ok(namespace) if avoids_loopback => namespace.connect_avoiding_loopback(port).await,
@@ -225,11 +226,11 @@ impl Running {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
             Err(error) => Err(error.to_string()),
             Ok(namespace) if namespace.is_own() => {
-                Err("it uses the host's network, where a link is at the address of its --from".to_owned())
+                Err("it uses the host's network, where each link is available at its --from address".to_owned())
             }
             Ok(_) => hosts::add(&self.hosts_path, links.ports.keys().map(|link| links.name_of(link))),
         };
-        named.map_err(|reason| format!("the container {} has no links by name: {reason}", self.name))
+        named.map_err(|reason| format!("the container {} cannot reach links by name: {reason}", self.name))
     }
 }
 

@@ -79,8 +79,8 @@ impl Findings for Description {
             self.stop_timeout_seconds = self.stop_timeout_seconds.max(Some(seconds));
             self.warn(
                 STOP_TIMEOUT,
-                format!("{subject} has {seconds} s to stop, but a replica that loses its lease has only 2 to 10 s"),
-                "Planned stops keep the whole time. For 10 s after a lost lease, use --failover slow",
+                format!("{subject} has {seconds} s to stop, but a replica that loses its lease gets only 2 to 10 s"),
+                "Planned stops still get the full timeout. To allow 10 s after a lost lease, use --failover slow",
             );
         }
     }
@@ -96,7 +96,7 @@ impl Findings for Description {
             if self.definition.is_none() {
                 let name = &self.name;
                 let limit = VALUE_BYTES_MAX >> 10;
-                let message = format!("the settings and files of {name} have more than {limit} KiB after compression");
+                let message = format!("the settings and files of {name} exceed {limit} KiB after compression");
                 self.refuse(TOO_LARGE, message, "Put large files into the image, or pass them with --secret-file");
             }
         }

@@ -67,7 +67,7 @@ pub(super) async fn start(
             plan.definition = Contents::Project(project).encode();
         }
         Contents::Container(_) if wanted.request.service.is_some() => {
-            return Err(EngineError::refused("the workload is a single container, and has no services"));
+            return Err(EngineError::refused("the workload is a single container, so it has no services"));
         }
         Contents::Container(_) => {}
     }
@@ -75,7 +75,7 @@ pub(super) async fn start(
     create(client, tool, &setup).await?;
     let listed = client.get("/containers/json?all=1").await?;
     let template = items(&listed).iter().find(|container| setup.owns(&container["Labels"]));
-    let template = template.ok_or_else(|| EngineError::unavailable("the engine has not created the container"))?;
+    let template = template.ok_or_else(|| EngineError::unavailable("the engine did not create the container"))?;
     let template = client.get(&format!("/containers/{}/json", escaped(text(&template["Id"])))).await?;
     if ties.networks.is_empty() && !ties.host.contains_key("NetworkMode") {
         networks = further_networks(&template);
@@ -96,12 +96,13 @@ fn isolate(project: &mut Project, name: &str, neighbors: &[Container]) -> Result
     let name = match &names[..] {
         [only] if name.is_empty() => only.as_str(),
         _ if name.is_empty() => {
-            return Err(format!("the project has several services, so name one of {}", some(&names)));
+            return Err(format!("the project has multiple services; specify one of {}", some(&names)));
         }
         _ => name,
     };
     let service = project.services.remove(name);
-    let mut service = service.ok_or_else(|| format!("the project has no service {name}, but {}", some(&names)))?;
+    let mut service =
+        service.ok_or_else(|| format!("the project has no service {name}; its services are {}", some(&names)))?;
     let neighbor = |other: &str| {
         let found = neighbors.iter().find(|container| container.service == other);
         found.ok_or_else(|| format!("the service {name} needs the service {other}, which has no container"))
@@ -303,7 +304,9 @@ impl CommandControl for Control {
         Box::pin(async move {
             this.exit().await;
             this.client.within(EXIT_NOTICED_MAX, this.status()).await.map_err(|error| match error.kind {
-                EngineErrorKind::Missing => "its container was stopped with the replica, and is removed".to_owned(),
+                EngineErrorKind::Missing => {
+                    "its container was stopped with the replica and has been removed".to_owned()
+                }
                 _ => error.message,
             })
         })
@@ -347,7 +350,7 @@ mod tests {
         let ties = isolate(&mut project(&services), "inner", &neighbors()).unwrap();
         assert_eq!(json!(ties.host), json!({ "NetworkMode": "container:id-vpn" }));
         for (name, running, expected) in [
-            ("", neighbors(), "several services"),
+            ("", neighbors(), "multiple services"),
             ("wbe", neighbors(), "no service wbe"),
             ("inner", Vec::new(), "needs the service vpn"),
         ] {

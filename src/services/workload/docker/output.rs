@@ -72,7 +72,7 @@ impl Outputs {
                 Ok(false) => return,
                 Err(error) if error.kind == EngineErrorKind::Missing => return,
                 Err(error) if !error.is_transient() => {
-                    let line = format!("postroad: the output of {} cannot be read: {error}\n", container.name);
+                    let line = format!("postroad: could not read the output of {}: {error}\n", container.name);
                     let _ = spawn_blocking(move || lock(&sink).write(line.as_bytes())).await;
                     return;
                 }

@@ -36,7 +36,7 @@ pub(crate) fn take(received: &mut BytesMut, has_ended: bool) -> Result<Option<Me
             received.advance(HEADER_BYTES);
             Ok(Some(Message { is_error: stream >= STDERR, bytes: received.split_to(length).freeze() }))
         }
-        _ if has_ended => Err("a message is cut short"),
+        _ if has_ended => Err("a message is truncated"),
         _ => Ok(None),
     }
 }
@@ -71,8 +71,8 @@ mod tests {
 
     #[test]
     fn a_broken_stream_is_an_error_and_an_endless_line_is_split() {
-        assert_eq!(read(b"\x01\0\0", 1), Err("a message is cut short"));
-        assert_eq!(read(b"\x01\0\0\0\0\0\0\x04ab", 1), Err("a message is cut short"));
+        assert_eq!(read(b"\x01\0\0", 1), Err("a message is truncated"));
+        assert_eq!(read(b"\x01\0\0\0\0\0\0\x04ab", 1), Err("a message is truncated"));
         assert_eq!(read(b"\x01\0\0\0\xff\0\0\0", 1), Err("a message is too long"));
         assert_eq!(read(&vec![b'x'; MESSAGE_BYTES_MAX + 1], MESSAGE_BYTES_MAX).unwrap().len(), 2);
     }

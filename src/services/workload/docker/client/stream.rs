@@ -76,7 +76,7 @@ impl Stream {
         loop {
             let line = match self.rest.iter().position(|byte| *byte == b'\n') {
                 Some(end) => self.rest.split_to(end + 1),
-                None if self.rest.len() > LINE_BYTES_MAX => return Err(self.client.broken(&"a line has no end")),
+                None if self.rest.len() > LINE_BYTES_MAX => return Err(self.client.broken(&"a line is too long")),
                 None => match self.chunk().await? {
                     Some(chunk) => {
                         self.rest.extend_from_slice(&chunk);

@@ -70,7 +70,7 @@ async fn an_engine_that_is_missing_dead_or_hung_is_explained_and_only_delays() {
     };
     expect(EngineErrorKind::Unavailable, "does not exist").await;
     let listener = UnixListener::bind(&socket).unwrap();
-    expect(EngineErrorKind::Unanswered, "has not answered within 0.05 s").await;
+    expect(EngineErrorKind::Unanswered, "did not respond within 0.05 s").await;
     drop(listener);
     let dead = client.unreachable(&io::ErrorKind::ConnectionRefused.into());
     assert!(dead.is_transient() && dead.message.contains("Start the engine"), "{dead}");
@@ -82,7 +82,7 @@ async fn an_engine_that_is_missing_dead_or_hung_is_explained_and_only_delays() {
 async fn another_program_on_the_socket_is_named_as_such() {
     let (_directory, client) = scripted(|_| (404, "no such page".to_owned()));
     let error = client.get("/containers/json").await.unwrap_err();
-    assert!(error.is_transient() && error.message.contains("does not answer like Docker"), "{error:?}");
+    assert!(error.is_transient() && error.message.contains("does not appear to be a Docker"), "{error:?}");
 }
 
 #[tokio::test]
@@ -110,7 +110,7 @@ fn the_cause_of_a_failed_start_comes_without_the_words_of_the_runtime() {
     let said = "failed to create task for container: failed to create shim task: OCI runtime create failed: runc \
                 create failed: unable to start container process: exec: \"/app\": permission denied";
     let message = refusal(StatusCode::BAD_REQUEST, said).message;
-    assert_eq!(message, "the container engine answered: exec: \"/app\": permission denied");
+    assert_eq!(message, "the container engine reported: exec: \"/app\": permission denied");
 }
 
 #[tokio::test]
@@ -126,7 +126,7 @@ async fn refusals_are_told_from_an_engine_whose_runtime_is_away() {
     assert_eq!(client.get("/away").await.unwrap_err().kind, EngineErrorKind::Unanswered);
     assert_eq!(
         client.get("/no").await.unwrap_err(),
-        EngineError::refused("the container engine answered: plain words")
+        EngineError::refused("the container engine reported: plain words")
     );
     let mut lines = client.stream(Request::get("/lines")).await.unwrap();
     for expected in [Some(json!({ "a": 1 })), Some(json!({ "a": 2 })), None] {

@@ -26,7 +26,7 @@ impl ApiVersion {
         match parse("ApiVersion").filter(|newest| *newest >= OLDEST) {
             Some(newest) => Ok(newest.min(NEWEST).max(parse("MinAPIVersion").unwrap_or(OLDEST))),
             None => Err(format!(
-                "the container engine has version {}, which is too old. Install Docker 20.10, Podman 4 or a later one",
+                "container engine version {} is too old. Install Docker 20.10 or later, or Podman 4 or later",
                 about["Version"].as_str().unwrap_or("unknown")
             )),
         }

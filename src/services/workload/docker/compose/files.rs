@@ -90,8 +90,8 @@ impl Source<'_> {
             if let Some(name) = messages::unset_variable(warning) {
                 unset.push(name);
             } else {
-                let hint = "See it in full with: docker compose config";
-                found.warn(COMPOSE_WARNING, format!("the Compose tool warns: {warning}"), hint);
+                let hint = "To see the full warning, run: docker compose config";
+                found.warn(COMPOSE_WARNING, format!("Compose warning: {warning}"), hint);
             }
         }
         if !unset.is_empty() {
@@ -178,7 +178,7 @@ impl Source<'_> {
         // The tool escapes each `$` as `$$`, so that its output is valid input.
         let literal = String::from_utf8_lossy(&said.output).replace("$$", "$");
         let model = serde_json::from_str(&literal).ok().filter(Value::is_object);
-        Ok((model.ok_or_else(|| ToolError::Failed("its answer is not JSON".to_owned()))?, said.warnings))
+        Ok((model.ok_or_else(|| ToolError::Failed("its output is not valid JSON".to_owned()))?, said.warnings))
     }
 
     fn words(&self, files: &[PathBuf], options: &[&str]) -> Vec<OsString> {
@@ -194,15 +194,15 @@ impl Source<'_> {
     fn refuse(&self, found: &mut Description, error: ToolError) {
         match error {
             ToolError::Missing(why) if self.tool.is_afar => {
-                let hint =
-                    "Install Docker Compose 2 or later here. Docker itself is needed only for --build and --push";
+                let hint = "Install Docker Compose 2 or later on this machine. Docker itself is needed only for \
+                            --build and --push";
                 found.refuse(COMPOSE_MISSING, why, hint);
             }
             ToolError::Missing(why) => found.refuse(COMPOSE_MISSING, why, INSTALL),
             ToolError::Failed(why) | ToolError::TimedOut(why) => {
                 let files: Vec<String> = self.files.iter().map(|file| file.display().to_string()).collect();
-                let message = format!("the Compose tool cannot read {}: {why}", files.join(" with "));
-                found.refuse(COMPOSE_INVALID, message, "Correct the project until docker compose config can read it");
+                let message = format!("Compose could not read {}: {why}", files.join(" with "));
+                found.refuse(COMPOSE_INVALID, message, "Fix the project so that docker compose config succeeds");
             }
         }
     }

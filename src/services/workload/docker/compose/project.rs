@@ -47,7 +47,7 @@ pub(super) fn read(found: &mut Description, model: &Value, lines: &Lines, variab
     for (name, service) in members(&model["services"]) {
         let Some(settings) = service.as_object() else { continue };
         if !is_engine_name(name) {
-            found.refuse(COMPOSE_UNSUPPORTED, format!("{name:?} cannot be the name of a service"), "Rename it");
+            found.refuse(COMPOSE_UNSUPPORTED, format!("{name:?} is not a valid service name"), "Rename it");
         }
         service::judge(found, lines, name, settings);
         described::of_service(found, model, name);
@@ -95,7 +95,7 @@ pub(super) fn read(found: &mut Description, model: &Value, lines: &Lines, variab
     }
     if services().all(|(name, service)| scale(service) == 0 || is_one_off(model, name)) {
         let hint = "Add a service, or activate a profile in COMPOSE_PROFILES";
-        found.refuse(COMPOSE_INVALID, "the project has no service that keeps running", hint);
+        found.refuse(COMPOSE_INVALID, "the project has no long-running service", hint);
     }
     if services().any(|(_, service)| is_set(&service["depends_on"])) {
         found.stop_timeout_seconds = Some(longest_stop(model).try_into().unwrap_or(u32::MAX));
@@ -261,8 +261,10 @@ fn add_network(found: &mut Description, project: &mut Project, model: &Value, ke
         ranges: items(&network["ipam"]["config"]).iter().map(range).collect(),
     });
     if bridge.is_none() {
-        let message = format!("the network {name} has to exist on each host, and its other containers do not move");
-        found.warn(NETWORK, message, format!("Create it on each host, as with: docker network create {name}"));
+        let message = format!(
+            "the network {name} must exist on each host, and its other containers will not move with the workload"
+        );
+        found.warn(NETWORK, message, format!("Create it on each host, for example with: docker network create {name}"));
     }
     project.network_names.insert(key.to_owned(), name.to_owned());
     project.networks.insert(name.to_owned(), bridge);

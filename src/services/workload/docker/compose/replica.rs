@@ -184,7 +184,7 @@ pub(crate) fn fill_gate(files: &[ProjectFile], gate: &Gate) -> io::Result<()> {
         let path = gate.join(FILES).join(file_name(file));
         if !path.exists() {
             let draft = path.with_extension("new");
-            let content = BASE64.decode(file.content.as_bytes()).map_err(|_| io::Error::other("a file is damaged"))?;
+            let content = BASE64.decode(file.content.as_bytes()).map_err(|_| io::Error::other("a file is corrupt"))?;
             fs::write(&draft, content)?;
             fs::set_permissions(&draft, Permissions::from_mode(file.mode & 0o777))?;
             chown(&draft, Some(file.user), Some(file.group))?;

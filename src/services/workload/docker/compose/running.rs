@@ -86,7 +86,11 @@ pub(crate) async fn describe(tool: &Tool, name: &str, all: &[Member], is_podman:
     if lost.is_some() || files.is_empty() {
         let which = lost.map_or_else(|| "its files".to_owned(), |file| file.display().to_string());
         let message = format!("the project {name} was started from {which}, which this node cannot find");
-        found.refuse(COMPOSE_INVALID, message, "Put the file back, or run docker compose up where the project is now");
+        found.refuse(
+            COMPOSE_INVALID,
+            message,
+            "Restore the file, or run docker compose up in the project's current directory",
+        );
         return found;
     }
     let lines = Lines::read(&files);
@@ -146,11 +150,11 @@ pub(super) fn mark_finished(found: &mut Description, model: &mut Value, all: &[M
     keep_finished(model, &mut finished);
     let is_unsaid = |name: &&String| ["restart", "profiles"].iter().all(|key| model["services"][*name][key].is_null());
     for name in finished.iter().filter(is_unsaid) {
-        let message = format!("the service {name} has exited with 0, so it is adopted as a one-off");
+        let message = format!("the service {name} is adopted as a one-off, because it exited with status 0");
         found.warn(
             COMPOSE_WARNING,
             message,
-            format!("If it is meant to run, start it first: docker compose up -d {name}"),
+            format!("If it should keep running, start it first: docker compose up -d {name}"),
         );
     }
     finished
@@ -244,11 +248,11 @@ impl Comparison<'_> {
         let inspected = &member.container;
         if self.model["services"].get(service).is_none() {
             if member.is_alive() {
-                let message = format!("{name} runs the service {service}, which the project's files do not have");
+                let message = format!("{name} runs the service {service}, which is not defined in the project's files");
                 found.refuse(
                     COMPOSE_DRIFTED,
                     message,
-                    "Put the service back, or run: docker compose up -d --remove-orphans",
+                    "Add the service back, or run: docker compose up -d --remove-orphans",
                 );
             }
             return;
@@ -292,19 +296,18 @@ impl Comparison<'_> {
         }
         if let Some(first) = keys.first() {
             let place = self.lines.place(service, first.split('.').next().unwrap_or_default());
-            let message =
-                format!("the service {service} runs with other settings than its files have: {}", some(&keys));
+            let message = format!("the running service {service} differs from its Compose files in: {}", some(&keys));
             let hint = format!(
-                "Correct {place}, or apply the files with docker compose up -d. Variables of your shell belong in the \
-                 project's .env file"
+                "Correct {place}, or apply the files with docker compose up -d. Put any shell variables that they use \
+                 in the project's .env file"
             );
             found.refuse(COMPOSE_DRIFTED, message, hint);
         } else if !has_hash {
             let message = format!(
-                "the service {service} has another hash than its files, although its main settings are the same. Its \
-                 clones follow the files"
+                "the configuration hash of the service {service} does not match its Compose files, although its main \
+                 settings do. Its clones will follow the files"
             );
-            found.warn(COMPOSE_WARNING, message, "Nothing is to be done if only the Compose tool has changed");
+            found.warn(COMPOSE_WARNING, message, "No action is needed if only the Compose version has changed");
         }
     }
 }

@@ -39,7 +39,7 @@ pub(crate) fn services(plan: &ContainerPlan) -> Result<Vec<Service>, EngineError
     let info = EngineInfo::default();
     let setup = Setup { name, labels, epoch: TRIAL, gate: None, plan: &plan, images: &images, info: &info };
     let Contents::Project(project) = setup.contents()? else {
-        return Err(EngineError::refused("the workload is no Compose project"));
+        return Err(EngineError::refused("the workload is not a Compose project"));
     };
     let model = replica::model(&project, &setup)?;
     let all_traits = read_traits(&model["services"]);

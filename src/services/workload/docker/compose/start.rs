@@ -38,7 +38,7 @@ const PAUSE_MAX: Duration = Duration::from_secs(1);
 /// # Errors Fails if the engine fails, or if a dependency fails or takes too long.
 pub async fn start(client: &Client, names: &Names, setup: &Setup<'_>) -> Result<(), EngineError> {
     let Contents::Project(project) = setup.contents()? else {
-        return Err(EngineError::refused("the workload is no Compose project"));
+        return Err(EngineError::refused("the workload is not a Compose project"));
     };
     let replica = ReplicaId { workload: setup.plan.workload.clone(), epoch: setup.epoch };
     let deadline = Instant::now() + START_TIMEOUT;
@@ -57,7 +57,9 @@ pub async fn start(client: &Client, names: &Names, setup: &Setup<'_>) -> Result<
         if Instant::now() >= deadline {
             let services = some(waiting.iter().map(|container| &container.service));
             let minutes = START_TIMEOUT.as_secs() / 60;
-            return Err(EngineError::refused(format!("{services} waited for other services for {minutes} minutes")));
+            return Err(EngineError::refused(format!(
+                "{services} timed out after waiting {minutes} minutes for other services"
+            )));
         }
         if due.is_empty() {
             sleep(pause).await;

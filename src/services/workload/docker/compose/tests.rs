@@ -93,7 +93,7 @@ fn an_obstacle_of_a_service_names_its_line() {
     let recursive = json!([{ "type": "bind", "source": "/a", "target": "/a", "bind": { "recursive": "disabled" } }]);
     for (key, value, code, words) in [
         ("volumes", image, "COMPOSE_UNSUPPORTED", "Change it in services.web.volumes (compose.yaml:4)"),
-        ("volumes", recursive, "COMPOSE_UNSUPPORTED", "the mount at /a has recursive"),
+        ("volumes", recursive, "COMPOSE_UNSUPPORTED", "the mount at /a uses recursive"),
         ("volumes_from", json!(["container:db"]), "AVAILABILITY_NEEDS_CONTAINER", "volumes_from (compose.yaml:2)"),
         ("use_api_socket", json!(true), "AVAILABILITY_HAS_MOUNTS", "the engine's socket"),
         ("pid", json!("container:db"), "AVAILABILITY_NEEDS_CONTAINER", "services.web.pid"),

@@ -68,7 +68,7 @@ pub(super) struct Said {
 }
 
 /// The hint for a missing tool.
-pub(super) const INSTALL: &str = "Install Docker Compose 2 or later, or name its path in workload.compose";
+pub(super) const INSTALL: &str = "Install Docker Compose 2 or later, or set workload.compose to its path";
 
 impl Tool {
     pub const fn new(configured: Option<PathBuf>) -> Self {
@@ -107,7 +107,7 @@ impl Tool {
         let directories = plugins.chain(env::split_paths(&path)).filter(|directory| directory.is_absolute());
         let found = directories.map(|directory| directory.join(PROGRAM)).find(|program| program.is_file());
         let place = if self.is_afar { "this machine, which reads the project's files" } else { "this host" };
-        found.ok_or_else(|| ToolError::Missing(format!("the Compose tool is not installed on {place}")))
+        found.ok_or_else(|| ToolError::Missing(format!("Docker Compose is not installed on {place}")))
     }
 
     /// Runs a command that does not need the engine. If `has_shell` is set, the tool inherits this process's
@@ -152,7 +152,7 @@ impl Tool {
             Err(ToolError::Failed(why)) => {
                 // If the engine is down, report that instead, because the project is not at fault.
                 client.info().await?;
-                let message = format!("the Compose tool could not create the containers: {why}");
+                let message = format!("Compose could not create the containers: {why}");
                 let is_passing = PASSING.iter().any(|words| why.contains(words));
                 Err(if is_passing { unanswered(message) } else { EngineError::refused(message) })
             }
@@ -166,7 +166,7 @@ impl Tool {
             let mut version = Command::new(&program);
             version.args(["version", "--short"]);
             if run(version, "", READ_TIMEOUT).await.is_ok_and(|said| said.output.starts_with(b"1.")) {
-                return Err(ToolError::Missing(format!("{} is version 1 of the Compose tool", program.display())));
+                return Err(ToolError::Missing(format!("{} is Compose version 1", program.display())));
             }
         }
         result
@@ -197,13 +197,13 @@ async fn run(mut command: Command, input: &str, limit: Duration) -> Result<Said,
     };
     let ended = timeout(limit, async { tokio::try_join!(write, collect(stdout), collect(stderr), child.wait()) }).await;
     let ended =
-        ended.map_err(|_| ToolError::TimedOut(format!("{program} has not finished within {} s", limit.as_secs())))?;
+        ended.map_err(|_| ToolError::TimedOut(format!("{program} did not finish within {} s", limit.as_secs())))?;
     let ((), output, errors, status) = ended.map_err(|error| ToolError::Failed(error.to_string()))?;
     let errors = String::from_utf8_lossy(&errors);
     if status.success() {
         return Ok(Said { output, warnings: messages::warnings(&errors) });
     }
-    Err(ToolError::Failed(messages::error(&errors).unwrap_or_else(|| format!("{program} has ended with {status}"))))
+    Err(ToolError::Failed(messages::error(&errors).unwrap_or_else(|| format!("{program} failed with {status}"))))
 }
 
 async fn collect(pipe: Option<impl AsyncRead + Unpin>) -> io::Result<Vec<u8>> {
@@ -212,7 +212,7 @@ async fn collect(pipe: Option<impl AsyncRead + Unpin>) -> io::Result<Vec<u8>> {
         pipe.take(OUTPUT_BYTES_MAX + 1).read_to_end(&mut bytes).await?;
     }
     if bytes.len() as u64 > OUTPUT_BYTES_MAX {
-        return Err(io::Error::other(format!("its answer has more than {} MiB", OUTPUT_BYTES_MAX >> 20)));
+        return Err(io::Error::other(format!("its output exceeds {} MiB", OUTPUT_BYTES_MAX >> 20)));
     }
     Ok(bytes)
 }

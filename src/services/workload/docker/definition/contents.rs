@@ -128,7 +128,7 @@ impl Contents {
         let read = DeflateDecoder::new(&definition.0[..]).take(PLAIN_BYTES_MAX as u64).read_to_end(&mut plain);
         // Discard the parser's error, because it may quote a password.
         let contents = read.ok().and_then(|_| serde_json::from_slice(&plain).ok());
-        contents.ok_or_else(|| "the definition of the containers is damaged, or is of a newer release".to_owned())
+        contents.ok_or_else(|| "the container definition is corrupt, or was written by a newer release".to_owned())
     }
 }
 

@@ -87,7 +87,7 @@ async fn container(client: &Client, cloned: &Cloned, setup: &Setup<'_>) -> Resul
     if !ignored.is_empty() && !setup.info.is_podman {
         let version = &setup.info.version;
         let ignored = some(ignored);
-        let message = format!("{version} does not know the container's setting {ignored}. Upgrade the engine");
+        let message = format!("{version} does not support the container setting {ignored}. Upgrade the engine");
         return Err(EngineError::refused(message));
     }
     for (network, aliases) in cloned.endpoints.iter().skip(1) {
@@ -158,7 +158,8 @@ async fn listed_project(client: &Client, project: &str, setup: &Setup<'_>) -> Re
 
 fn stranger(name: &str) -> EngineError {
     EngineError::refused(format!(
-        "the container {name} has a name that the replica needs, and this node has not created it. Rename or remove it"
+        "the replica needs the name {name}, which is taken by a container that this node did not create. Rename or \
+         remove that container"
     ))
 }
 
@@ -168,7 +169,9 @@ async fn add_networks(client: &Client, networks: &Networks, setup: &Setup<'_>) -
             continue;
         }
         let bridge = bridge.as_ref().ok_or_else(|| {
-            EngineError::refused(format!("this host lacks the network {name}. Create it: docker network create {name}"))
+            EngineError::refused(format!(
+                "the network {name} does not exist on this host. Create it: docker network create {name}"
+            ))
         })?;
         // Another replica may have created the network concurrently.
         if let Err(error) = client.post("/networks/create", &request::network(name, bridge, setup)).await
@@ -206,8 +209,8 @@ pub(crate) fn check(created: &Value, setup: &Setup<'_>) -> Result<(), EngineErro
         return Ok(());
     }
     Err(EngineError::refused(format!(
-        "{} was created without the mount, the cgroup or the restart policy that its fence needs. Upgrade the engine \
-         and the Compose tool",
+        "{} was created without the mount, cgroup or restart policy that fencing requires. Upgrade the engine and \
+         Compose",
         text(&created["Name"]).trim_start_matches('/')
     )))
 }

@@ -45,7 +45,7 @@ pub async fn describe(client: &Client, tool: &Tool, query: OriginalQuery) -> Res
     let (OriginalQuery::Any(name) | OriginalQuery::Container(name) | OriginalQuery::Project(name)) = &query;
     if !is_engine_name(name) {
         let name = cleaned(name, SERVICE_BYTES_MAX);
-        return Err(EngineError::refused(format!("{name:?} is not the name of a container or a project")));
+        return Err(EngineError::refused(format!("{name:?} is not a valid container or project name")));
     }
     let is_podman = client.info().await?.is_podman;
     let mut listed = Vec::new();
@@ -71,8 +71,8 @@ pub async fn describe(client: &Client, tool: &Tool, query: OriginalQuery) -> Res
 /// without them. Newer CLIs ignore this obstacle if there is a definition.
 fn guarded(mut found: Description) -> Description {
     if found.definition.is_some() && !found.mounted.mounts.is_empty() {
-        let message = format!("{} has mounts, which this release of the command cannot adopt", found.name);
-        found.refuse(HAS_MOUNTS, message, "Upgrade all nodes: postroad node list");
+        let message = format!("{} has mounts, which this release of the CLI cannot adopt", found.name);
+        found.refuse(HAS_MOUNTS, message, "Upgrade all nodes. To see their releases, run: postroad node list");
     }
     found
 }
@@ -118,19 +118,20 @@ pub(super) fn of_container(inspected: &Inspected, changes: Option<&Value>) -> De
     container::written(&mut found, container, changes, &[]);
     described::of_container(&mut found, container);
     if inspected.image.is_null() {
-        let message =
-            format!("the engine does not report the defaults of {reference}, so clones keep them after updates");
+        let message = format!(
+            "clones will keep the defaults of {reference} after updates, because the engine does not report them"
+        );
         found.warn(SETTING_DROPPED, message, "Pull or build the image again before you adopt the container");
     }
     let labels = &container["Config"]["Labels"];
     if is_set(&labels[HASH_LABEL]) {
         let project = text(&labels[COMPOSE_PROJECT]);
         let message =
-            format!("{name} is part of the project {project}, whose next docker compose up may start it again");
+            format!("{name} is part of the project {project}, so the next docker compose up may start it again");
         found.warn(
             COMPOSE_WARNING,
             message,
-            format!("Remove it from the files, or adopt all with --project {project}"),
+            format!("Remove it from the Compose files, or adopt the whole project with --project {project}"),
         );
     }
     for about in &inspected.networks {
@@ -138,12 +139,12 @@ pub(super) fn of_container(inspected: &Inspected, changes: Option<&Value>) -> De
         let others = members(&about["Containers"]).map(|(_, other)| text(&other["Name"]));
         let others = some(others.filter(|other| *other != name));
         if !others.is_empty() {
-            let message = format!("{name} shares the network {network} with {others}, and those stay on this host");
-            found.warn(NETWORK, message, "If it needs them, give it links of their names, with --link");
+            let message = format!("{name} shares the network {network} with {others}, which will stay on this host");
+            found.warn(NETWORK, message, "If it needs them, use --link to give it links with the same names");
         }
         if about["Driver"] != "bridge" {
-            let message = format!("the network {network} has the driver {}", text(&about["Driver"]));
-            found.warn(NETWORK, message, "Create a network of that name on each host that may run the workload");
+            let message = format!("the network {network} uses the driver {}", text(&about["Driver"]));
+            found.warn(NETWORK, message, "Create a network with that name on each host that may run the workload");
         }
     }
     found.define(&Contents::Container(cloned))

@@ -25,7 +25,7 @@ use crate::workload::docker::{
 /// How long to wait for the engine to release the ports of a replica that has just moved away.
 const RELEASE_WAIT: Duration = Duration::from_secs(2);
 
-const IN_USE: &str = "another program has that port";
+const IN_USE: &str = "another program is using that port";
 
 /// Parses a published address, or returns `None` if the engine chooses the port.
 pub(super) fn address(ip: &Value, port: &Value) -> Option<SocketAddr> {
@@ -63,14 +63,14 @@ fn try_bind(address: SocketAddr, is_udp: bool) -> Option<(&'static str, &'static
     socket.set_reuse_address(!is_udp).ok()?;
     match socket.bind(&address.into()).err()?.kind() {
         ErrorKind::AddrInUse => Some((IN_USE, "Free it")),
-        ErrorKind::AddrNotAvailable => Some(("it lacks that address", "Give it the address")),
+        ErrorKind::AddrNotAvailable => Some(("the host does not have that address", "Add the address to the host")),
         _ => None,
     }
 }
 
 fn obstacle(&(address, is_udp): &(SocketAddr, bool)) -> Option<String> {
     let (why, step) = try_bind(address, is_udp)?;
-    Some(format!("this host could not publish {address}, since {why}. {step}, or change the workload's ports"))
+    Some(format!("this host could not publish {address}, because {why}. {step}, or change the workload's ports"))
 }
 
 /// Returns the addresses that a workload cannot publish, with a reason for each. Ports that its own containers hold are
@@ -103,7 +103,7 @@ fn list_busy(containers: &Value, workload: &Name, ports: &[(SocketAddr, bool)]) 
         }
         let why = match holders.first() {
             Some(holder) => {
-                format!("the container {} has that port", text(&holder["Names"][0]).trim_start_matches('/'))
+                format!("the container {} is using that port", text(&holder["Names"][0]).trim_start_matches('/'))
             }
             None => why.to_owned(),
         };
@@ -145,9 +145,9 @@ mod tests {
             |workload: &str| json!([{ "Labels": { WORKLOAD: workload }, "HostConfig": { "NetworkMode": "host" } }]);
         for (containers, expected) in [
             (on_host_network("shop"), None),
-            (on_host_network("other"), Some("another program has that port")),
-            (json!([]), Some("another program has that port")),
-            (held_by("other"), Some("the container mail has that port")),
+            (on_host_network("other"), Some("another program is using that port")),
+            (json!([]), Some("another program is using that port")),
+            (held_by("other"), Some("the container mail is using that port")),
             (held_by("shop"), None),
         ] {
             let busy = list_busy(&containers, &"shop".parse().unwrap(), &[(address, false)]);

@@ -64,11 +64,11 @@ impl Setup<'_> {
         stored::judge(&contents).map_err(EngineError::refused)?;
         if stored::host_uses(&contents).into_iter().any(|used| used != HostUse::Ports && !self.may_use(used)) {
             return Err(EngineError::refused(
-                "the definition has a device or a shared PID namespace, which the workload has not recorded",
+                "the container definition uses a device or a shared PID namespace that is not recorded in the workload",
             ));
         }
         if matches!(contents, Contents::Project(_)) != self.plan.program.workload_kind().has_services() {
-            return Err(EngineError::refused("the definition of the containers is of another kind than the workload"));
+            return Err(EngineError::refused("the container definition does not match the workload's type"));
         }
         if let (Contents::Project(project), Some(original)) = (&mut contents, &self.plan.original) {
             project.join_networks_of(&original.name);

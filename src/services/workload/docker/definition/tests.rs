@@ -154,7 +154,7 @@ fn podmans_own_defaults_are_not_kept() {
 #[test]
 fn what_no_clone_could_have_is_an_obstacle() {
     for (path, value, code, words) in [
-        ("/Mounts", json!([{ "Type": "image", "Destination": "/a" }]), "HAS_MOUNTS", "the type image at /a"),
+        ("/Mounts", json!([{ "Type": "image", "Destination": "/a" }]), "HAS_MOUNTS", "of type image at /a"),
         ("/HostConfig/AutoRemove", json!(true), "AUTO_REMOVE", "without --rm"),
         ("/HostConfig/Links", json!(["/db:/web/db"]), "NEEDS_CONTAINER", "--link"),
         ("/NetworkSettings/Networks/back/Links", json!(["db:db"]), "NEEDS_CONTAINER", "--link"),
@@ -187,7 +187,7 @@ fn what_a_clone_will_lack_is_a_warning() {
     for expected in [
         "AVAILABILITY_HOST_PORTS_NOT_REPLICATED: web publishes ports (8080)",
         "AVAILABILITY_STOP_TIMEOUT: web has 90 s",
-        "AVAILABILITY_FILES_NOT_REPLICATED: web has changed /app/a, /app-2, and its",
+        "AVAILABILITY_FILES_NOT_REPLICATED: web has modified /app/a, /app-2, and its",
         "AVAILABILITY_NETWORK_NOT_REPLICATED: web shares the network back with shop-web,",
     ] {
         assert!(said.contains(expected), "{expected} is not in:\n{said}");
@@ -258,7 +258,7 @@ fn a_created_container_is_compared_with_its_request() {
         "HostConfig": { "Init": true, "Annotations": { "a": "b" } },
     });
     assert_eq!(request::ignored(&request, &old), ["Annotations", "StartInterval"]);
-    assert!(check(&old, &replica.setup()).unwrap_err().message.contains("that its fence needs"));
+    assert!(check(&old, &replica.setup()).unwrap_err().message.contains("that fencing requires"));
     let mut created = request::container(&Cloned::default(), &replica.setup(), "").unwrap();
     assert_eq!(check(&created, &replica.setup()), Ok(()));
     for (key, value) in
@@ -270,7 +270,7 @@ fn a_created_container_is_compared_with_its_request() {
     }
     created["Mounts"] = json!([{ "Type": "volume", "Destination": "/data" }]);
     assert!(
-        check(&created, &replica.setup()).unwrap_err().message.contains("/data, which the workload has not recorded")
+        check(&created, &replica.setup()).unwrap_err().message.contains("/data, which is not recorded in the workload")
     );
 }
 
@@ -297,10 +297,10 @@ fn a_definition_from_another_host_is_judged_again() {
         service(json!({ "network_mode": "container:a" })),
         json!({ "project": { "own_networks": { "default": { "name": "host" } } } }),
     ] {
-        assert!(judged(refused.clone()).is_err_and(|why| why.contains("no replica may have")), "{refused}");
+        assert!(judged(refused.clone()).is_err_and(|why| why.contains("not allowed for replicas")), "{refused}");
     }
     let expected = [
-        "the container is privileged, which is as good as root on its host",
+        "the container is privileged, which is equivalent to root on its host",
         "the container has the capabilities NET_ADMIN",
         "the container shares a namespace with its host: NetworkMode is host",
     ];
@@ -311,7 +311,7 @@ fn a_definition_from_another_host_is_judged_again() {
     let options = judged(service(json!({ "security_opt": ["seccomp=unconfined"], "ipc": "private" })));
     assert_eq!(options.unwrap(), ["the service web has the security options seccomp=unconfined"]);
     assert_eq!(privileges(&Contents::Container(recorded(OLD, &[]).cloned()).encode().unwrap()), Ok(Vec::new()));
-    assert!(privileges(&Definition(b"hush".to_vec())).is_err_and(|why| why.contains("damaged")));
+    assert!(privileges(&Definition(b"hush".to_vec())).is_err_and(|why| why.contains("corrupt")));
 }
 
 #[test]
@@ -346,7 +346,7 @@ fn a_clone_gets_its_mounts_from_the_record_and_none_from_its_definition() {
 fn a_device_or_a_shared_pid_namespace_is_listed_and_has_to_be_recorded() {
     for (key, value, used, words) in [
         ("Devices", json!([{ "PathOnHost": "/dev/fuse" }]), HostUse::Devices, "uses the devices /dev/fuse"),
-        ("DeviceRequests", json!([{ "Count": -1 }]), HostUse::Devices, "uses devices of its host"),
+        ("DeviceRequests", json!([{ "Count": -1 }]), HostUse::Devices, "uses host devices"),
         ("PidMode", json!("host"), HostUse::Pids, "PidMode is host"),
     ] {
         let definition = described(&format!("/HostConfig/{key}"), value).definition.unwrap();

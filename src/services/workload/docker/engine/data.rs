@@ -80,7 +80,9 @@ impl SystemEngine {
         let images = self.0.images.clone();
         // Spawn a task, because an import that is canceled along with its caller would leave an untracked image.
         let importing = tokio::spawn(async move { images.import(&image, file).await });
-        importing.await.unwrap_or_else(|lost| Err(EngineError::unavailable(format!("the import has stopped: {lost}"))))
+        importing
+            .await
+            .unwrap_or_else(|lost| Err(EngineError::unavailable(format!("the import was interrupted: {lost}"))))
     }
 
     pub(crate) async fn has_image(&self, image: &PinnedImage) -> Result<bool, EngineError> {

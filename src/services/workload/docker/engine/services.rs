@@ -76,7 +76,7 @@ async fn read<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> R
 async fn write(workload: Name, work: impl FnOnce(&Name) -> io::Result<()> + Send + 'static) {
     let writing = spawn_blocking(move || {
         if let Err(error) = work(&workload) {
-            tracing::warn!(%workload, %error, "which services have finished or are stopped was not written down");
+            tracing::warn!(%workload, %error, "could not record which services have finished or are stopped");
         }
     });
     let _ = timeout(WRITE_WAIT, writing).await;
@@ -88,7 +88,8 @@ fn follow_deployed_files(lasting: &Lasting, plan: &ContainerPlan) {
     for mount in plan.program.containers.iter().flat_map(|containers| &containers.mounts) {
         let fingerprint = wanted.get(&mount.source).map(String::as_str);
         if let Err(error) = refill::follow(lasting, Path::new(&mount.source), fingerprint) {
-            tracing::warn!(workload = %plan.workload, %error, "a mount keeps the files of another revision");
+            tracing::warn!(workload = %plan.workload, %error, "could not update a mount, so it still has another \
+                revision's files");
         }
     }
 }

@@ -27,7 +27,7 @@ impl Shared {
         }
         // An unprotected copy is better than no copy. The preparer retries, and logs a warning.
         if let Err(error) = self.renew_holder().await {
-            tracing::debug!(%error, "a new volume has no holder yet");
+            tracing::debug!(%error, "could not attach a new volume to the holder container yet");
         }
     }
 

@@ -59,12 +59,12 @@ impl Held {
     fn open(process: &FirstProcess) -> Result<Self, String> {
         let FirstProcess { container, stop_signal, is_one_off, .. } = process.clone();
         if container.len() != ID_DIGITS || !container.bytes().all(|digit| digit.is_ascii_hexdigit()) {
-            return Err(format!("{container:?} is not the full id of a container"));
+            return Err(format!("{container:?} is not a full container id"));
         }
         let short = &container[..12];
         let name = stop_signal.as_deref().filter(|name| !name.is_empty()).unwrap_or("TERM");
         let stop_signal =
-            signal_number(name).ok_or_else(|| format!("the container {short} has the unknown stop signal {name:?}"))?;
+            signal_number(name).ok_or_else(|| format!("the container {short} has an unknown stop signal {name:?}"))?;
         let failed = |error: io::Error| format!("the container {short} has no process {}: {error}", process.pid);
         let pid = i32::try_from(process.pid).ok().and_then(Pid::from_raw);
         let pid = pid.ok_or_else(|| failed(io::ErrorKind::InvalidInput.into()))?;
@@ -155,7 +155,7 @@ pub(super) struct Containers {
 
 impl Containers {
     pub(super) fn gated(enclosure: Enclosure, limits: Limits, wants_tie: bool) -> Self {
-        let untied = (!wants_tie).then(|| "the workload's tie is off".to_owned());
+        let untied = (!wants_tie).then(|| "the workload has --tie off".to_owned());
         let record =
             ContainerRecord { enclosure, original: Vec::new(), limits, is_started: false, untied, project: None };
         Self { record, held: Vec::new(), wants_tie, is_stopping: false }
@@ -165,7 +165,8 @@ impl Containers {
     pub(super) fn original(processes: &[FirstProcess], wants_tie: bool) -> Result<Self, String> {
         let held = processes.iter().map(Held::open).collect::<Result<Vec<_>, _>>()?;
         let groups: Option<Vec<PathBuf>> = held.iter().map(|process| process.group.clone()).collect();
-        let groups = groups.filter(|groups| !groups.is_empty()).ok_or("the original has no cgroup of version 2")?;
+        let groups =
+            groups.filter(|groups| !groups.is_empty()).ok_or("the original container is not in a v2 cgroup")?;
         let mut containers =
             Self::gated(Enclosure { gate: None, groups, lasting_home: None }, Limits::default(), wants_tie);
         containers.record.original = held.iter().map(|process| process.container.clone()).collect();
@@ -211,7 +212,7 @@ impl Containers {
         let held = Held { rule, ..Held::open(process)? };
         let is_inside = |group: &PathBuf| self.record.enclosure.groups.iter().any(|own| group.starts_with(own));
         if !held.group.as_ref().is_some_and(is_inside) {
-            return Err("the engine has started a container outside the replica's cgroup of version 2".to_owned());
+            return Err("the engine started a container outside the replica's v2 cgroup".to_owned());
         }
         self.held.push(held);
         self.tie(self.held.len() - 1);
@@ -269,7 +270,7 @@ impl Containers {
         match self.wants_tie.then(|| Tie::new(held.pid)) {
             Some(Ok(tie)) => held.tie = Some(tie),
             Some(Err(error)) if !has_exited(held.pidfd.get_ref()) => {
-                self.record.untied = Some(format!("the host has refused the tie (ptrace: {error})"));
+                self.record.untied = Some(format!("the host denied the ptrace attachment ({error})"));
             }
             _ => {}
         }
@@ -288,7 +289,7 @@ impl Containers {
 
     pub(super) fn signal(&self, container: &str, signal: i32) -> Result<(), String> {
         let held = self.held.iter().find(|held| held.container == container && !held.has_exited);
-        let held = held.ok_or("the container does not run")?;
+        let held = held.ok_or("the container is not running")?;
         held.signal(signal).map_err(|error| format!("could not signal the container: {error}"))
     }
 
@@ -319,7 +320,9 @@ impl Containers {
                     held.status = Some(status);
                 }
                 TieEnd::Released => {}
-                TieEnd::Lost => self.record.untied = Some("a program has slipped its tie".to_owned()),
+                TieEnd::Lost => {
+                    self.record.untied = Some("a process escaped the keeper's ptrace attachment".to_owned())
+                }
             }
         }
     }

@@ -114,9 +114,9 @@ async fn systemctl(words: &[&str], properties: &[String]) {
         Ok(Ok(output)) if output.status.success() => return,
         Ok(Ok(output)) => String::from_utf8_lossy(&output.stderr).trim().to_owned(),
         Ok(Err(error)) => error.to_string(),
-        Err(_) => "systemd does not answer".to_owned(),
+        Err(_) => "systemd is not responding".to_owned(),
     };
-    tracing::warn!("systemctl {} has failed: {error}", words.join(" "));
+    tracing::warn!("systemctl {} failed: {error}", words.join(" "));
 }
 
 #[cfg(test)]

@@ -46,7 +46,7 @@ use crate::workload::{
 };
 
 const STOPPING: &str = "the replica is already stopping";
-const GIVEN_BACK: &str = "the original is being given back";
+const GIVEN_BACK: &str = "the original container is being released";
 
 /// How often the keeper checks for expired grace periods during a stop.
 const STOP_LOOK: Duration = Duration::from_millis(50);
@@ -202,8 +202,8 @@ fn start<'a>(
     match &spec.containers {
         Subject::Gated { limits, secrets, .. } | Subject::Project { limits, secrets, .. } => {
             enclosure.open(|gate| provide_in_gate(gate, secrets), *limits).map_err(|error| {
-                let error = format!("could not make the replica's gate or its cgroup: {error}");
-                StartError::not_set_up(error, "Let the node write to /run and to /sys/fs/cgroup")
+                let error = format!("could not create the replica's gate directory or cgroup: {error}");
+                StartError::not_set_up(error, "Give the node write access to /run and /sys/fs/cgroup")
             })?;
         }
         Subject::Original(_) => {}
@@ -306,10 +306,10 @@ impl Watch<'_> {
             }
             Action::Signal { container, signal } => self.containers.signal(&container, system_signal(signal).as_raw()),
             Action::Detach if self.containers.record.original.is_empty() => {
-                Err("only an original can run without its keeper".to_owned())
+                Err("only an original container can run without its keeper".to_owned())
             }
             Action::Detach if self.countdown.phase() != Phase::Running => Err(STOPPING.to_owned()),
-            Action::Detach if !self.containers.has_only_originals() => Err("a clone still runs".to_owned()),
+            Action::Detach if !self.containers.has_only_originals() => Err("a clone is still running".to_owned()),
             Action::Detach => {
                 self.countdown.freezer.interrupt(GIVEN_BACK);
                 self.containers.untie_all();

@@ -66,7 +66,7 @@ impl Originals {
     fn read(&self, workload: &Name) -> Result<Original, String> {
         let path = self.0.join(workload.as_str());
         match fs::read_to_string(&path) {
-            Ok(text) => read(&text).ok_or_else(|| format!("{} is damaged; remove it", path.display())),
+            Ok(text) => read(&text).ok_or_else(|| format!("{} is corrupt; remove it", path.display())),
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Original::default()),
             Err(error) => Err(format!("could not read {}: {error}", path.display())),
         }
@@ -74,7 +74,7 @@ impl Originals {
 
     /// Seals all containers of a workload's original. If one fails, the others are still sealed.
     pub(super) fn seal(&self, workload: &Name) -> Result<(), String> {
-        let failed = |error: io::Error| format!("could not seal the original: {error}");
+        let failed = |error: io::Error| format!("could not block the original container from starting: {error}");
         let original = self.read(workload)?;
         let outcomes: Vec<io::Result<()>> = original.cgroups().map(|group| seal(&group)).collect();
         outcomes.into_iter().collect::<io::Result<()>>().map_err(failed)?;
@@ -87,8 +87,9 @@ impl Originals {
     /// Seals one container. The other containers of its project may keep running.
     pub(super) fn seal_container(&self, workload: &Name, container: &str) -> Result<(), String> {
         let is_own = |group: &Cgroup| group.path().to_string_lossy().contains(container);
-        let group = self.read(workload)?.cgroups().find(is_own).ok_or("the original's cgroup is not on record")?;
-        seal(&group).map_err(|error| format!("could not seal the original: {error}"))
+        let group =
+            self.read(workload)?.cgroups().find(is_own).ok_or("no cgroup is recorded for the original container")?;
+        seal(&group).map_err(|error| format!("could not block the original container from starting: {error}"))
     }
 
     /// Allows one container to start again. A keeper must be holding its cgroup.
@@ -97,7 +98,7 @@ impl Originals {
         for group in original.cgroups().filter(|group| group.path().to_string_lossy().contains(container)) {
             if group.is_frozen() && group.is_empty() {
                 fs::remove_dir(group.path())
-                    .map_err(|error| format!("could not remove the original's seal: {error}"))?;
+                    .map_err(|error| format!("could not unblock the original container: {error}"))?;
             }
         }
         Ok(())
@@ -126,7 +127,7 @@ impl Originals {
     }
 
     pub(super) fn unseal(&self, workload: &Name) -> Result<(), String> {
-        let failed = |error: io::Error| format!("could not remove the original's seal: {error}");
+        let failed = |error: io::Error| format!("could not unblock the original container: {error}");
         let original = self.read(workload)?;
         for group in original.cgroups().filter(Cgroup::is_frozen) {
             if group.is_empty() {
@@ -149,7 +150,7 @@ fn seal(group: &Cgroup) -> io::Result<()> {
         }
     }
     if !group.is_empty() {
-        Err(io::Error::other("it runs"))
+        Err(io::Error::other("it is running"))
     } else if group.is_frozen() {
         Ok(())
     } else {

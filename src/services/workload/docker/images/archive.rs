@@ -131,7 +131,7 @@ impl Contents {
         // Some file systems report a size of zero.
         if disk.f_blocks > 0 && disk.f_bavail.saturating_mul(disk.f_frsize) < FREE_BYTES_MIN {
             let spare = FREE_BYTES_MIN >> 20;
-            let why = format!("the node's data directory needs room for the image and {spare} MiB more");
+            let why = format!("the node's data directory needs enough free space for the image plus {spare} MiB");
             return Err(io::Error::new(io::ErrorKind::StorageFull, why));
         }
         spool.write_all(chunk)

@@ -16,7 +16,7 @@ impl Images {
         };
         let archive = self.0.spools.save(&found.id, file).await?;
         if Digest::parse(&image.digest) != Some(archive.manifest.digest()) {
-            return Err(EngineError::refused("this host has it for another platform or in another format"));
+            return Err(EngineError::refused("this host's image is for a different platform or in a different format"));
         }
         Ok(())
     }

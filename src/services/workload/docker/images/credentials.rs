@@ -87,7 +87,7 @@ impl Credentials {
         match spawn_blocking(move || read_text(&file, CONFIG_BYTES_MAX)).await.unwrap_or_else(|lost| Err(lost.into())) {
             Ok(text) if text.trim().is_empty() => Ok(Value::Null),
             Ok(text) => serde_json::from_str(&text)
-                .map_err(|error| format!("{shown} is not valid JSON in line {}", error.line())),
+                .map_err(|error| format!("{shown} has invalid JSON on line {}", error.line())),
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Value::Null),
             Err(error) => Err(format!("{shown} cannot be read: {error}")),
         }
@@ -120,18 +120,18 @@ impl Credentials {
                 return Err(failed("is not in the node's PATH".to_owned()));
             }
             Ok(Err(error)) => return Err(failed(format!("cannot be run: {error}"))),
-            Err(_) => return Err(failed(format!("has not answered within {} s", HELPER_TIMEOUT.as_secs()))),
+            Err(_) => return Err(failed(format!("did not respond within {} s", HELPER_TIMEOUT.as_secs()))),
         };
         if !status.success() {
             let has_none = String::from_utf8_lossy(&answer).contains(HELPER_HAS_NONE);
-            return if has_none { Ok(None) } else { Err(failed(format!("has failed ({status})"))) };
+            return if has_none { Ok(None) } else { Err(failed(format!("failed ({status})"))) };
         }
         let answer: Value = serde_json::from_slice(&answer).unwrap_or_default();
         match (answer["Username"].as_str(), answer["Secret"].as_str()) {
             (_, Some("")) => Ok(None),
             (Some("<token>"), Some(token)) => Ok(Some(json!({ "identitytoken": token }))),
             (Some(user), Some(password)) => Ok(Some(json!({ "username": user, "password": password }))),
-            _ => Err(failed("has answered without a Username and a Secret".to_owned())),
+            _ => Err(failed("did not return a Username and a Secret".to_owned())),
         }
     }
 }
@@ -156,7 +156,7 @@ fn stored_login(stored: &Value) -> Result<Option<Value>, &'static str> {
     if let Some(auth) = text("auth") {
         let pair = BASE64.decode(auth.trim().as_bytes()).ok().and_then(|bytes| String::from_utf8(bytes).ok());
         let (user, password) =
-            pair.as_deref().and_then(|pair| pair.split_once(':')).ok_or("is not USER:PASSWORD in Base64")?;
+            pair.as_deref().and_then(|pair| pair.split_once(':')).ok_or("is not Base64-encoded USER:PASSWORD")?;
         login.insert("username".to_owned(), user.into());
         login.insert("password".to_owned(), password.into());
     }
@@ -206,11 +206,11 @@ mod tests {
     #[tokio::test]
     async fn errors_name_the_place_and_quote_no_password() {
         for (config, expected) in [
-            ("{\"auths\":\n hunter2}", "is not valid JSON in line 2"),
-            (r#"{"auths":{"a.invalid":{"auth":"hunter2"}}}"#, "is not USER:PASSWORD in Base64"),
+            ("{\"auths\":\n hunter2}", "has invalid JSON on line 2"),
+            (r#"{"auths":{"a.invalid":{"auth":"hunter2"}}}"#, "is not Base64-encoded USER:PASSWORD"),
             (r#"{"credsStore":"absent"}"#, "docker-credential-absent is not in the node's PATH"),
-            (r#"{"credsStore":"absent","credHelpers":{"a.invalid":"false"}}"#, "docker-credential-false has failed"),
-            (r#"{"credsStore":"echo"}"#, "has answered without a Username and a Secret"),
+            (r#"{"credsStore":"absent","credHelpers":{"a.invalid":"false"}}"#, "docker-credential-false failed"),
+            (r#"{"credsStore":"echo"}"#, "did not return a Username and a Secret"),
         ] {
             let (directory, credentials) = with_config(config);
             for program in ["false", "echo"] {

@@ -63,7 +63,7 @@ impl Destination {
             return Ok(());
         }
         Err(EngineError::unavailable(format!(
-            "the engine needs {} MiB in {} to unpack the image, and {} MiB are free",
+            "the engine needs {} MiB in {} to unpack the image, but only {} MiB are free",
             needed.div_ceil(1 << 20),
             self.directory.display(),
             free >> 20

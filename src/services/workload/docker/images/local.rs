@@ -58,7 +58,7 @@ fn ask(words: &[&str]) -> Result<String, String> {
 pub fn require_engine() -> Result<(), Failure> {
     ask(&["version"]).map(drop).map_err(|why| {
         failed(&format!("--push and --build need Docker on this machine: {why}")).hint(
-            "Install and start Docker here, until `docker version` succeeds; or leave both flags out, and name images \
+            "Install and start Docker so that `docker version` succeeds. Alternatively, omit both flags and use images \
              that the hosts can pull from a registry",
         )
     })
@@ -95,20 +95,20 @@ pub fn build(reference: &str, directory: &Path, platform: Option<&str>) -> Resul
 ///
 /// # Errors Fails if the build cannot be started or does not succeed.
 pub(crate) fn run_build(mut command: Command, platform: Option<&str>) -> Result<(), Failure> {
-    let mut hint = "No workload has changed. The build's output above says what is wrong".to_owned();
+    let mut hint = "No workload was changed. See the build output above for the cause".to_owned();
     if let Some(platform) = platform
         && env::var_os(PLATFORM_VARIABLE).is_none_or(|chosen| chosen.is_empty())
     {
         command.env(PLATFORM_VARIABLE, platform);
         hint = format!(
-            "{hint}. It was for the hosts' platform {}, for which Docker needs buildx, and QEMU to run commands. \
-             Docker Desktop has both; on Debian or Ubuntu, install docker-buildx and qemu-user-static",
+            "{hint}. Building for the hosts' platform {} requires buildx, and QEMU to run commands. Docker Desktop \
+             includes both. On Debian or Ubuntu, install docker-buildx and qemu-user-static",
             cleaned(platform, REASON_CHARS_MAX)
         );
     }
     let why = match command.stdin(Stdio::null()).stdout(io::stderr()).status() {
         Ok(status) if status.success() => return Ok(()),
-        Ok(status) => format!("the build has ended with {status}"),
+        Ok(status) => format!("the build failed with {status}"),
         Err(error) => format!("could not run {}: {error}", command.get_program().display()),
     };
     Err(Failure::failed("BUILD_FAILED", why).hint(hint))
@@ -130,9 +130,9 @@ pub fn export(reference: &str, platforms: &[&str]) -> Result<Option<Exported>, F
     let id = text(&about[0]["Id"]);
     let (mut archive, mut platform) = save(&[id]).map_err(|error| {
         let hint = if error.kind() == io::ErrorKind::StorageFull {
-            format!("Make room in {}, or name another directory in TMPDIR", spool_directory().display())
+            format!("Free some space in {}, or set TMPDIR to another directory", spool_directory().display())
         } else {
-            format!("Check that `docker save {name}` can write it. If it cannot, pull or build the image again")
+            format!("Check that `docker save {name}` works. If it fails, pull or build the image again")
         };
         let why = if error.kind() == io::ErrorKind::StorageFull { error.kind().into() } else { error };
         failed(&format!("could not export {name} on this machine: {why}")).hint(hint)
@@ -162,7 +162,7 @@ fn save(words: &[&str]) -> io::Result<(Archive, String)> {
     let read = tar.map(|tar| Archive::read(tar, Some(spool))).transpose();
     // Ignore the exit status, because the reader leaves the trailing padding unread. The digests verify the content.
     child.wait()?;
-    let archive = read?.flatten().ok_or_else(|| io::Error::other("the engine exports only a part of it"))?;
+    let archive = read?.flatten().ok_or_else(|| io::Error::other("the engine exported an incomplete image"))?;
     let blob = archive.manifest.config;
     let mut config = Vec::new();
     for position in (0..blob.size).step_by(CHUNK_BYTES) {

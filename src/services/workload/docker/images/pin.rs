@@ -36,7 +36,7 @@ impl Images {
         let id = id.map(str::to_owned);
         // Spawn a task, because a pin that is canceled along with its caller would leave an untracked image.
         let pinning = tokio::spawn(async move { images.pin_now(&reference, id.as_deref()).await });
-        pinning.await.unwrap_or_else(|lost| Err(EngineError::unavailable(format!("the pin has stopped: {lost}"))))
+        pinning.await.unwrap_or_else(|lost| Err(EngineError::unavailable(format!("pinning was interrupted: {lost}"))))
     }
 
     /// Updates a name to the registry's current image, like `docker pull`.
@@ -48,7 +48,7 @@ impl Images {
         let is_podman = self.0.store.client.info().await?.is_podman;
         let _turn = self.turn(&name).await;
         self.pull(&parsed, is_podman).await.map(drop).map_err(|error| {
-            EngineError::new(error.kind, format!("{name} cannot be pulled, as its pull_policy asks: {error}"))
+            EngineError::new(error.kind, format!("could not pull {name}, as its pull_policy requires: {error}"))
         })
     }
 
@@ -61,12 +61,14 @@ impl Images {
         let arrival = match (self.0.store.find(id.unwrap_or(&name)).await?, pullable) {
             (Some(image), _) => Arrival::found(image),
             (None, Some(parsed)) => self.pull(parsed, is_podman).await.map_err(|error| {
-                let message = format!("this host has no image {name}, and cannot pull it: {error}");
+                let message = format!("the image {name} is not on this host and could not be pulled: {error}");
                 EngineError::new(error.kind, message)
             })?,
             (None, None) => {
-                let message =
-                    format!("this host has no image {}. `docker images` lists its images", id.unwrap_or(&name));
+                let message = format!(
+                    "the image {} is not on this host. To list its images, run `docker images`",
+                    id.unwrap_or(&name)
+                );
                 return Err(EngineError::new(EngineErrorKind::Missing, message));
             }
         };
@@ -81,13 +83,13 @@ impl Images {
         let (digest, size) = match (&content, substitute) {
             (Ok(content), _) => (content.digest.to_string(), content.size),
             (Err(error), Some(digest)) => {
-                tracing::warn!(reference, %error, "pinned an image by its registry's digest; every host must pull it");
+                tracing::warn!(reference, %error, "pinned an image by its registry digest; every host must pull it");
                 (digest.to_string(), 0)
             }
             (Err(error), None) => {
                 self.0.tags.discard(&arrival).await;
                 let message =
-                    format!("the image {name} cannot be pinned: {error}. Check that `docker save` can write it");
+                    format!("could not pin the image {name}: {error}. Check that `docker save` can export it");
                 return Err(EngineError::new(error.kind, message));
             }
         };
@@ -101,7 +103,9 @@ impl Images {
     async fn confirmed(&self, upstream: Option<&str>) -> Option<Digest> {
         let upstream = Reference::parse(upstream?)?;
         let asked = self.platforms(&upstream).await;
-        asked.inspect_err(|error| tracing::warn!(%upstream, %error, "the registry does not confirm an image")).ok()?;
+        asked
+            .inspect_err(|error| tracing::warn!(%upstream, %error, "could not verify an image with its registry"))
+            .ok()?;
         upstream.digest
     }
 
@@ -121,8 +125,8 @@ pub(super) fn engine_name(reference: &str) -> Result<String, EngineError> {
     let name = Reference::parse(reference).map(|parsed| parsed.to_string());
     name.or_else(|| is_id(reference).then(|| reference.to_owned())).ok_or_else(|| {
         EngineError::refused(format!(
-            "\"{}\" is not the name of an image. Write NAME:TAG, NAME@sha256:DIGEST or an image's id, with NAME in \
-             lower case",
+            "\"{}\" is not a valid image name. Use NAME:TAG, NAME@sha256:DIGEST or an image id, with NAME in lower \
+             case",
             cleaned(reference, SHOWN_CHARS_MAX)
         ))
     })

@@ -67,7 +67,7 @@ impl Images {
             Err(error) => {
                 let why = stopped.filter(|error| error.kind() != io::ErrorKind::BrokenPipe);
                 let why = why.map_or(error.message, |why| why.to_string());
-                tracing::info!(image = image.reference, why, "a push has failed");
+                tracing::info!(image = image.reference, why, "image push failed");
                 let hint = if why == NO_ZSTD {
                     NO_ZSTD_REMEDY
                 } else {
@@ -87,7 +87,7 @@ impl Images {
             receive(&self.0.store, &self.0.spools, &self.0.tags, stream, (digest, image.size), &info).await?;
         let checked = match &arrival.image.platform {
             Some(platform) if !is_same_platform(platform, &info.platform) => {
-                Err(EngineError::refused(format!("the image is for {platform}, and the host runs {}", info.platform)))
+                Err(EngineError::refused(format!("the image is for {platform}, but the host runs {}", info.platform)))
             }
             _ if is_exportable => self.checked_content(&arrival.image, digest).await.map(Some),
             _ => Ok(None),
@@ -97,7 +97,7 @@ impl Images {
         }
         let content = checked?;
         self.0.tags.keep(&arrival, &local_name(image), content, Some(SystemTime::now())).await?;
-        tracing::info!(image = image.reference, bytes, "received an image from a command");
+        tracing::info!(image = image.reference, bytes, "received a pushed image");
         Ok(if content.is_some() { WHOLE } else { ONLY_RUNS })
     }
 
@@ -107,7 +107,7 @@ impl Images {
     async fn checked_content(&self, image: &LocalImage, claimed: Digest) -> Result<Content, EngineError> {
         let content = self.content(image).await?;
         if content.digest != claimed {
-            return Err(EngineError::refused("the engine has other layers for the image than were named"));
+            return Err(EngineError::refused("the image's layers in the engine do not match the declared layers"));
         }
         Ok(content)
     }
@@ -118,7 +118,7 @@ async fn pass_input(client: &mut (impl AsyncRead + Unpin), answers: &mut (impl A
     loop {
         let passed = async {
             let Frame::Input(packed) = Frame::read(client).await? else {
-                return Err(io::Error::other("the command has sent something other than the image"));
+                return Err(io::Error::other("the client sent something other than the image"));
             };
             let bytes = inflate(&packed)?;
             answers.write_all(&bytes).await
@@ -139,7 +139,7 @@ fn inflate(packed: &[u8]) -> io::Result<Vec<u8>> {
     let mut bytes = Vec::new();
     DeflateDecoder::new(packed).take(CHUNK_BYTES as u64 + 1).read_to_end(&mut bytes)?;
     if !(1..=CHUNK_BYTES).contains(&bytes.len()) {
-        return Err(io::Error::other("a part of the image is empty or too large"));
+        return Err(io::Error::other("an image chunk is empty or too large"));
     }
     Ok(bytes)
 }
@@ -158,7 +158,7 @@ pub(super) async fn send(
         let mut sender = Sender(Box::new(inner));
         sender.wanted().await?;
         sender.send(archive).await?;
-        Err(io::Error::other("the host has not confirmed the image"))
+        Err(io::Error::other("the host did not confirm that it received the image"))
     };
     let up = async {
         let mut buffer = vec![0; CHUNK_BYTES];
@@ -189,7 +189,8 @@ pub(super) async fn send(
         ended = up => ended,
     };
     ended.unwrap_or_else(|error| {
-        Err(failed(&format!("the transfer broke off: {error}")).hint("No workload has changed. Run the command again"))
+        Err(failed(&format!("the transfer was interrupted: {error}"))
+            .hint("No workload was changed. Run the command again"))
     })
 }
 

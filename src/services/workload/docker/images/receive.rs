@@ -34,7 +34,7 @@ const ENGINE_PAUSE_MAX: Duration = Duration::from_mins(2);
 const UNPACKED_BYTES_PER_SECOND: u64 = 2 << 20;
 
 /// The error and the remedy for the only supported engine that cannot unpack zstd.
-pub(super) const NO_ZSTD: &str = "its layers are packed with zstd, which Docker 20.10 cannot unpack";
+pub(super) const NO_ZSTD: &str = "its layers are compressed with zstd, which Docker 20.10 does not support";
 pub(super) const NO_ZSTD_REMEDY: &str = "Upgrade Docker on that host, or build the image with compression=gzip";
 
 pub(super) struct Received {
@@ -160,7 +160,7 @@ impl Feed<'_> {
             let holder = self.holders.remove(index);
             match self.spools.spool(&holder.id).await {
                 Ok(archive) => self.lent.push(archive),
-                Err(error) => tracing::warn!(%error, "a layer that this host has cannot be read, so it is sent again"),
+                Err(error) => tracing::warn!(%error, "could not read a local layer, so it will be transferred again"),
             }
         }
         self.lent.iter().find(|archive| has_blob(archive)).cloned()
@@ -179,7 +179,7 @@ async fn pass(engine: &mpsc::Sender<Bytes>, bytes: Bytes) -> Result<(), EngineEr
 
 fn stalled(time: Duration) -> EngineError {
     let seconds = time.as_secs();
-    EngineError::unavailable(format!("the container engine has stalled for {seconds} s while it loaded the image"))
+    EngineError::unavailable(format!("the container engine stalled for {seconds} s while loading the image"))
 }
 
 #[expect(clippy::needless_pass_by_value, reason = "it is the argument of `map_err`")]

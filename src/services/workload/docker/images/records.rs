@@ -54,7 +54,7 @@ impl Records {
         let by_tag: BTreeMap<String, Record> = read.unwrap_or_else(|error| {
             if error.kind() != io::ErrorKind::NotFound {
                 let file = file.display();
-                tracing::warn!(%file, %error, "the list of images cannot be read, so earlier ones will stay");
+                tracing::warn!(%file, %error, "could not read the image list, so older images will not be removed");
             }
             BTreeMap::new()
         });
@@ -86,7 +86,7 @@ impl Records {
         let written = spawn_blocking(move || replace(&file, &records).map(|()| records)).await;
         match written.unwrap_or_else(|lost| Err(lost.into())) {
             Ok(records) => self.stored = records,
-            Err(error) => tracing::warn!(file = %self.file.display(), %error, "the list of images cannot be written"),
+            Err(error) => tracing::warn!(file = %self.file.display(), %error, "could not write the image list"),
         }
     }
 }

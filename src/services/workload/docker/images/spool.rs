@@ -62,7 +62,9 @@ impl Spools {
             match self.store.find(id).await {
                 Ok(image) => holders.extend(image.filter(|image| shared(image) > 0)),
                 Err(error) if error.is_transient() => return Err(error),
-                Err(error) => tracing::debug!(id, %error, "an image cannot be inspected, so it lends no layers"),
+                Err(error) => {
+                    tracing::debug!(id, %error, "could not inspect an image, so its layers will not be reused")
+                }
             }
         }
         holders.stable_sort_by_key(|image| (Reverse(shared(image)), image.layers.len()));
@@ -107,8 +109,8 @@ impl Spools {
         let reader = spawn_blocking(move || Archive::read(BufReader::new(file), Some(unnamed_file(directory)?)));
         match reader.await.unwrap_or_else(|lost| Err(lost.into())) {
             Ok(Some(archive)) => Ok(Arc::new(archive)),
-            Ok(None) => Err(EngineError::refused("the file has only a part of the image")),
-            Err(error) => Err(EngineError::unavailable(format!("the image cannot be read: {error}"))),
+            Ok(None) => Err(EngineError::refused("the file contains an incomplete image")),
+            Err(error) => Err(EngineError::unavailable(format!("could not read the image: {error}"))),
         }
     }
 
@@ -129,8 +131,8 @@ impl Spools {
         drop(sender);
         match reader.await.unwrap_or_else(|lost| Err(lost.into())) {
             Ok(Some(archive)) => Ok(Arc::new(archive)),
-            Ok(None) => Err(EngineError::refused("the container engine exports only a part of the image")),
-            Err(error) => Err(EngineError::unavailable(format!("the image cannot be exported: {error}"))),
+            Ok(None) => Err(EngineError::refused("the container engine exported an incomplete image")),
+            Err(error) => Err(EngineError::unavailable(format!("could not export the image: {error}"))),
         }
     }
 }

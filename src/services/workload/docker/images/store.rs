@@ -102,7 +102,7 @@ impl Store {
     pub(super) async fn untag(&self, name: &str, id: &str) -> Result<(), EngineError> {
         self.add_empty(name).await?;
         if self.find(name).await?.is_some_and(|image| image.id == id) {
-            return Err(EngineError::refused(format!("the container engine has not moved the tag {name}")));
+            return Err(EngineError::refused(format!("the container engine did not move the tag {name}")));
         }
         self.remove(name).await
     }
@@ -142,7 +142,7 @@ impl Store {
         if loaded.as_ref().is_err_and(|error| !error.is_transient())
             && let Err(error) = self.remove(&name.to_string()).await
         {
-            tracing::warn!(%name, %error, "an image that is of no use cannot be removed");
+            tracing::warn!(%name, %error, "could not remove an unusable image");
         }
         loaded
     }
@@ -161,7 +161,7 @@ impl Store {
                 let not_unpacked = report["stream"].as_str().filter(|line| line.starts_with("Error unpacking"));
                 let error = report["errorDetail"]["message"].as_str().or(report["error"].as_str()).or(not_unpacked);
                 if let Some(error) = error.map(str::trim) {
-                    return Err(EngineError::refused(format!("the container engine answered: {error}")));
+                    return Err(EngineError::refused(format!("the container engine reported: {error}")));
                 }
             }
             Ok(())

@@ -46,7 +46,7 @@ impl Arrival {
         let before = store.ids().await?;
         fetch.await?;
         let image = store.find(&name.to_string()).await?;
-        let image = image.ok_or_else(|| EngineError::unavailable("the engine has not kept the image"))?;
+        let image = image.ok_or_else(|| EngineError::unavailable("the engine did not store the image"))?;
         Ok(Self { is_new: !before.contains(&image.id), image, came_as: Some(name.clone()), blobs: Vec::new() })
     }
 }
@@ -111,7 +111,7 @@ impl Tags {
             self.store.remove(&name.to_string()).await
         };
         if let Err(error) = removed {
-            tracing::warn!(%name, %error, "an image keeps the name under which it has come");
+            tracing::warn!(%name, %error, "could not remove the name under which an image was received");
         }
     }
 
@@ -140,14 +140,14 @@ impl Tags {
         for (tag, record) in records.unused(named, SystemTime::now()) {
             match self.remove(&tag, &record).await {
                 Ok(()) => {
-                    tracing::info!(tag, "removed the tag of an image that no workload needs");
+                    tracing::info!(tag, "untagged an unused image");
                     records.by_tag.remove(&tag);
                 }
                 Err(error) if error.is_transient() => {
                     outcome = Err(error);
                     break;
                 }
-                Err(error) => tracing::debug!(tag, %error, "an image that no workload needs stays for now"),
+                Err(error) => tracing::debug!(tag, %error, "could not remove an unused image yet"),
             }
         }
         records.store().await;

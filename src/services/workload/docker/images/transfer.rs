@@ -93,7 +93,7 @@ impl Sender {
             }
             sent += blob.size;
         }
-        let why = "the receiver has asked for more than the image has";
+        let why = "the receiver requested data that is not part of the image";
         self.refuse(why).await?;
         Err(io::Error::other(why))
     }
@@ -139,7 +139,10 @@ impl Receiver {
         let bytes = receiver.read(length.min(MANIFEST_BYTES_MAX)).await?;
         let manifest =
             Manifest::decode(&bytes).filter(|manifest| manifest.digest() == digest && manifest.size() == size);
-        Ok((receiver, manifest.ok_or_else(|| io::Error::other("it has sent a manifest that is not the pinned one"))?))
+        Ok((
+            receiver,
+            manifest.ok_or_else(|| io::Error::other("the received manifest does not match the pinned image"))?,
+        ))
     }
 
     pub(super) async fn download(&mut self, blob: Blob) -> io::Result<Download<'_>> {
@@ -199,12 +202,12 @@ impl Download<'_> {
 }
 
 fn altered(blob: Digest) -> io::Error {
-    io::Error::other(format!("it has sent bytes that do not have the digest {blob}"))
+    io::Error::other(format!("the received data does not match the digest {blob}"))
 }
 
 #[expect(clippy::needless_pass_by_value, reason = "it is the argument of `map_err`")]
 fn broken(error: io::Error) -> io::Error {
-    io::Error::new(error.kind(), format!("the transfer broke off: {error}"))
+    io::Error::new(error.kind(), format!("the transfer was interrupted: {error}"))
 }
 
 #[cfg(test)]
@@ -273,7 +276,7 @@ mod tests {
     async fn a_receiver_gets_no_other_blob_and_no_blob_without_end() {
         let (mut receiver, _sending) = honest().await;
         let (bytes, end) = fetch(&mut receiver, blob(b"private")).await;
-        assert!(bytes.is_empty() && end.unwrap_err().to_string().contains("more than the image has"));
+        assert!(bytes.is_empty() && end.unwrap_err().to_string().contains("not part of the image"));
         let (mut receiver, sending) = honest().await;
         let mut served = 0;
         while fetch(&mut receiver, manifest().config).await.1.is_ok() {
@@ -288,12 +291,15 @@ mod tests {
         let pinned = answer(CONTENT, &manifest().encode());
         let other = Manifest { config: blob(b"{}"), ..manifest() };
         for (answers, expected) in [
-            (answer(CONTENT, &other.encode()), "not the pinned one"),
-            ([&[CONTENT][..], &[0xff; 8], &vec![b' '; MANIFEST_BYTES_MAX as usize]].concat(), "not the pinned one"),
+            (answer(CONTENT, &other.encode()), "does not match the pinned image"),
+            (
+                [&[CONTENT][..], &[0xff; 8], &vec![b' '; MANIFEST_BYTES_MAX as usize]].concat(),
+                "does not match the pinned image",
+            ),
             (answer(REFUSAL, b"no\x1b[2J image"), "image"),
             (Vec::new(), "it stalled for 120 s"),
-            ([pinned.clone(), answer(CONTENT, &vec![2; LAYER.len()])].concat(), "do not have the digest"),
-            ([pinned.clone(), answer(CONTENT, &vec![1; LAYER.len() + 1])].concat(), "do not have the digest"),
+            ([pinned.clone(), answer(CONTENT, &vec![2; LAYER.len()])].concat(), "does not match the digest"),
+            ([pinned.clone(), answer(CONTENT, &vec![1; LAYER.len() + 1])].concat(), "does not match the digest"),
             ([&pinned[..], &answer(CONTENT, LAYER)[..100]].concat(), "it stalled for 60 s"),
         ] {
             let (near, mut far) = duplex(1 << 20);

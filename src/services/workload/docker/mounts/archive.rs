@@ -70,7 +70,7 @@ pub(super) fn below(root: &Path, relative: &Path) -> PathBuf {
 fn pack<W: Write>(root: &Path, bytes_max: u64, keeps_times: bool, output: W) -> io::Result<W> {
     let (entries, is_whole) = walk(root, bytes_max, true)?;
     if !is_whole {
-        let message = format!("{} has more than {} KiB", root.display(), bytes_max >> 10);
+        let message = format!("{} is larger than {} KiB", root.display(), bytes_max >> 10);
         return Err(io::Error::new(io::ErrorKind::FileTooLarge, message));
     }
     let mut builder = Builder::new(output);
@@ -96,7 +96,7 @@ fn pack<W: Write>(root: &Path, bytes_max: u64, keeps_times: bool, output: W) -> 
             header.set_entry_type(EntryType::Regular);
             builder.append_data(&mut header, name, &mut content)?;
             if content.limit() > 0 {
-                return Err(io::Error::other(format!("{} has changed while it was read", path.display())));
+                return Err(io::Error::other(format!("{} changed while it was being read", path.display())));
             }
         }
     }
@@ -136,14 +136,14 @@ pub(super) fn unpack(input: impl Read, directory: &Path, keeps_times: bool) -> i
         let is_plain =
             matches!(entry.header().entry_type(), EntryType::Regular | EntryType::Directory | EntryType::Symlink);
         if !is_plain || !entry.path()?.starts_with(ROOT) || !entry.unpack_in(directory)? {
-            return Err(io::Error::other("the archive has an entry that does not belong into it"));
+            return Err(io::Error::other("the archive contains an invalid entry"));
         }
     }
     // Read to the end, because the checksum of a compressed archive comes last.
     io::copy(&mut archive.into_inner(), &mut io::sink())?;
     // The engine would follow the symlink and mount whatever it points to on the host.
     if fs::symlink_metadata(directory.join(ROOT))?.is_symlink() {
-        return Err(io::Error::other("the archive is a link"));
+        return Err(io::Error::other("the archive's root is a symbolic link"));
     }
     Ok(())
 }

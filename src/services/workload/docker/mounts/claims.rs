@@ -22,7 +22,7 @@ impl StoredClaims {
     pub(crate) fn open(file: PathBuf) -> Self {
         let claims = read(&file).unwrap_or_else(|error| {
             if error.kind() != io::ErrorKind::NotFound {
-                tracing::warn!(file = %file.display(), %error, "the list of volumes cannot be read");
+                tracing::warn!(file = %file.display(), %error, "could not read the volume list");
             }
             VolumeClaims::default()
         });
@@ -47,7 +47,7 @@ impl StoredClaims {
         let file = self.file.clone();
         let written = spawn_blocking(move || write(&file, &claims)).await.map_err(io::Error::other);
         if let Err(error) = written.flatten() {
-            tracing::warn!(file = %self.file.display(), %error, "the list of volumes cannot be written");
+            tracing::warn!(file = %self.file.display(), %error, "could not write the volume list");
         }
     }
 }

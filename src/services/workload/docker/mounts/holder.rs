@@ -108,7 +108,7 @@ impl Holders<'_> {
         }
         let listed = self.client.get("/volumes").await?;
         let chosen = spawn_blocking(move || choose(items(&listed["Volumes"]), &claims, is_podman)).await;
-        chosen.map_err(|lost| EngineError::unavailable(format!("the volumes were not examined: {lost}")))
+        chosen.map_err(|lost| EngineError::unavailable(format!("could not inspect the volumes: {lost}")))
     }
 
     fn name(&self, volumes: &BTreeSet<String>) -> String {

@@ -78,7 +78,7 @@ pub(super) fn deploy(lasting: &Lasting, path: &Path, packed: &[u8], is_forced: b
     with_unpacked(lasting, path, packed, |new| {
         let copy = inspect(lasting, path).unwrap_or_default();
         if !copy.is_untouched() && !is_forced {
-            return Err(io::Error::other("it has just been changed on this host"));
+            return Err(io::Error::other("it was just modified on this host"));
         }
         let fingerprint = archive::fingerprint(new).ok_or_else(too_large)?;
         if copy.present.is_some() {
@@ -146,7 +146,7 @@ fn with_unpacked(
 }
 
 fn too_large() -> io::Error {
-    io::Error::other("the new files are too many or too large")
+    io::Error::other("the new files exceed the size or file count limit")
 }
 
 fn replace_files(
@@ -191,7 +191,7 @@ fn write_file(lasting: &Lasting, from: &Path, to: &Path) -> io::Result<()> {
         Err(error) => return Err(error),
     };
     if !file.metadata()?.is_file() {
-        return Err(io::Error::other(format!("{} is no regular file", to.display())));
+        return Err(io::Error::other(format!("{} is not a regular file", to.display())));
     }
     let content = fs::read(from)?;
     file.write_all(&content)?;

@@ -168,8 +168,8 @@ pub(crate) async fn prepare(
             }
             (_, Source::Volume(name), _) if !has_volume(client, &name).await? => {
                 return Err(EngineError::refused(format!(
-                    "this host lacks the volume {name} for {}, and Postroad makes no empty one in its place. Restore \
-                     it, or begin anew with: docker volume create {name}",
+                    "the volume {name} for {} is missing on this host, and Postroad will not replace it with an empty \
+                     one. Restore it, or start with an empty volume: docker volume create {name}",
                     mount.place()
                 )));
             }
@@ -177,7 +177,7 @@ pub(crate) async fn prepare(
                 let kind = mount.kind;
                 if let Ok(Some(point)) = spawn_blocking(move || unmounted::point_of(Path::new(&path), kind)).await {
                     return Err(EngineError::refused(format!(
-                        "{} is not mounted, and {} needs it. Mount it, or take it out of /etc/fstab",
+                        "{} is not mounted, but {} needs it. Mount it, or remove it from /etc/fstab",
                         point.display(),
                         mount.place()
                     )));
@@ -188,13 +188,16 @@ pub(crate) async fn prepare(
             }
             (MountKind::Config, Source::Path(path), Some(gate)) => {
                 let failed = |why: String| {
-                    EngineError::refused(format!("could not provide the files of {}: {why}", mount.place()))
+                    EngineError::refused(format!("could not provide the files for {}: {why}", mount.place()))
                 };
-                let packed = files.get(&mount.source).ok_or_else(|| failed("the definition lacks them".to_owned()))?;
+                let packed = files
+                    .get(&mount.source)
+                    .ok_or_else(|| failed("they are missing from the container definition".to_owned()))?;
                 if setup.epoch != TRIAL {
                     fill(gate, &mount.source, packed).map_err(|error| failed(error.to_string()))?;
                     if !mount.selinux.is_empty() && Path::new(SELINUX_SWITCH).exists() {
-                        label(Path::new(&path)).map_err(|error| failed(format!("SELinux takes no label: {error}")))?;
+                        label(Path::new(&path))
+                            .map_err(|error| failed(format!("could not set the SELinux label: {error}")))?;
                     }
                 }
             }
@@ -209,7 +212,7 @@ async fn require_source(mount: &Mount) -> Result<(), EngineError> {
     let path = mount.source.clone();
     if let Ok(Ok(false)) = spawn_blocking(move || Path::new(&path).try_exists()).await {
         return Err(EngineError::refused(format!(
-            "{} does not exist on this host, and {} needs it. Restore or create it",
+            "{} does not exist on this host, but {} needs it. Restore or create it",
             mount.source,
             mount.place()
         )));
@@ -247,7 +250,7 @@ pub(super) fn fill(gate: &Gate, digest: &str, packed: &str) -> io::Result<()> {
     if !all.exists() {
         DirBuilder::new().mode(0o700).create(&all)?;
     }
-    let bytes = BASE64.decode(packed.as_bytes()).map_err(|_| io::Error::other("they are damaged"))?;
+    let bytes = BASE64.decode(packed.as_bytes()).map_err(|_| io::Error::other("they are corrupt"))?;
     archive::unpack(&bytes[..], &draft, false)?;
     fs::rename(draft, done)
 }
@@ -268,8 +271,8 @@ pub(crate) fn clear_config(mounts: &[Mount], gate: &Gate, listed: &[Value]) {
 fn undeclared(service: &str, path: &str) -> EngineError {
     let of = if service.is_empty() { "" } else { " of the service " };
     EngineError::refused(format!(
-        "the image{of}{service} declares the volume {path}, which the workload has not recorded ({HAS_MOUNTS}). Give \
-         it the image again with postroad workload set, once the cluster is at format level 3"
+        "the image{of}{service} declares the volume {path}, which is not recorded in the workload ({HAS_MOUNTS}). Once \
+         the cluster is at format level 3, set the image again with postroad workload set"
     ))
 }
 
@@ -306,7 +309,10 @@ pub(crate) fn check_created(created: &Value, setup: &Setup<'_>, service: &str) -
         let (mount, _) = of(setup, service).find(is_asked).ok_or_else(|| undeclared(service, &path))?;
         let has_subpath = |made: &Value| made["Target"] == path && made["VolumeOptions"]["Subpath"] == mount.subpath;
         if !subpath(mount).is_empty() && !items(&created["HostConfig"]["Mounts"]).iter().any(has_subpath) {
-            let message = format!("the engine would mount all of the volume at {}. Upgrade it", mount.place());
+            let message = format!(
+                "the engine would mount the whole volume at {} instead of a subpath. Upgrade the engine",
+                mount.place()
+            );
             return Err(EngineError::refused(message));
         }
     }

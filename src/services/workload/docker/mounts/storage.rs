@@ -78,7 +78,9 @@ impl Storage<'_> {
                 on_disk(move || lasting.has(Path::new(&path)).map(Value::from)).await
             }
             StorageTask::Upload { workload, offset, base64 } => {
-                let bytes = BASE64.decode(base64.as_bytes()).map_err(|_| EngineError::refused("a part is damaged"))?;
+                let bytes = BASE64
+                    .decode(base64.as_bytes())
+                    .map_err(|_| EngineError::refused("an uploaded chunk is corrupt"))?;
                 let lasting = lasting(workload);
                 on_disk(move || lasting.upload(offset, &bytes).map(|()| Value::Null)).await
             }
@@ -93,13 +95,15 @@ impl Storage<'_> {
                 on_disk(move || archive::for_definition(Path::new(&path)).map(Value::from)).await
             }
             StorageTask::Writers { target } => self.writers(Path::new(&target)).await.map(|all| json!(all)),
-            StorageTask::Measure(_) => Err(EngineError::refused("the node measures data, and not its engine")),
+            StorageTask::Measure(_) => Err(EngineError::refused("data is measured by the node, not by its engine")),
             StorageTask::Filling { workload, path } => {
                 let lasting = lasting(workload);
                 on_disk(move || Ok(json!(refill::inspect(&lasting, Path::new(&path))))).await
             }
             StorageTask::Refill { workload, path, base64, is_forced } => {
-                let packed = BASE64.decode(base64.as_bytes()).map_err(|_| EngineError::refused("it is damaged"))?;
+                let packed = BASE64
+                    .decode(base64.as_bytes())
+                    .map_err(|_| EngineError::refused("the uploaded data is corrupt"))?;
                 let lasting = lasting(workload);
                 on_disk(move || refill::deploy(&lasting, Path::new(&path), &packed, is_forced).map(|()| Value::Null))
                     .await
@@ -260,7 +264,9 @@ impl Lasting {
         let file = OpenOptions::new().write(true).create(true).truncate(offset == 0).open(path)?;
         // Compression can make the data slightly larger.
         if offset != file.metadata()?.len() || offset > FILL_BYTES_MAX + (FILL_BYTES_MAX >> 6) {
-            return Err(io::Error::other("another command is sending files for this workload, or there are too many"));
+            return Err(io::Error::other(
+                "another command is uploading files for this workload, or the upload is too large",
+            ));
         }
         file.write_all_at(bytes, offset)
     }
@@ -281,10 +287,13 @@ impl Lasting {
             Ok(syncfs(&above)?)
         });
         let _ = (fs::remove_file(packed), fs::remove_dir_all(draft));
-        placed.map_err(|error| io::Error::new(error.kind(), format!("could not make {}: {error}", path.display())))
+        placed.map_err(|error| io::Error::new(error.kind(), format!("could not create {}: {error}", path.display())))
     }
 }
 
 fn no_directory(path: &Path) -> io::Error {
-    io::Error::other(format!("the way to {} leads through a link or a file, which a mount must not", path.display()))
+    io::Error::other(format!(
+        "the path {} passes through a symbolic link or a file, which is not allowed for a mount",
+        path.display()
+    ))
 }

@@ -85,7 +85,7 @@ fn the_files_of_a_config_come_only_into_an_open_gate() {
     header.set_entry_type(EntryType::Symlink);
     builder.append_link(&mut header, "root", &from).unwrap();
     let refused = fill(&gate, "b", &BASE64.encode(&builder.into_inner().unwrap())).unwrap_err();
-    assert!(refused.to_string().contains("is a link") && !directory.join("config/b").exists(), "{refused}");
+    assert!(refused.to_string().contains("is a symbolic link") && !directory.join("config/b").exists(), "{refused}");
     fs::write(from.join("large"), vec![0; 1 << 20]).unwrap();
     assert!(archive::for_definition(&from).is_err());
 }

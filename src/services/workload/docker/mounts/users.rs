@@ -98,14 +98,14 @@ impl User {
     /// Returns the error text for this user, phrased to follow the name of the data.
     pub(crate) fn refusal(&self, access: Access) -> String {
         let (who, step) = match &self.workload {
-            Some(workload) => (format!("the workload {workload}"), "Give each its own data"),
+            Some(workload) => (format!("the workload {workload}"), "Give each workload its own data"),
             None => (format!("the container {}", self.name), "Stop that container"),
         };
         match access {
-            Access::Reads => format!("is still read by {who}. {step}"),
+            Access::Reads => format!("is still being read by {who}. {step}"),
             Access::Writes => format!(
-                "is also used by {who}, which would neither pause for a copy nor follow a move. {step}, mount the data \
-                 read-only there, or make both one Compose project"
+                "is also used by {who}, which would not pause during a copy or move with the data. {step}, mount the \
+                 data read-only there, or put both in one Compose project"
             ),
         }
     }

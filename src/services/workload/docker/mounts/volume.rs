@@ -30,7 +30,7 @@ impl Volume {
         } else if kind.is_empty() && device.is_empty() {
             Self::Kept(directory.into())
         } else {
-            Self::Elsewhere(format!("a mount of the engine ({kind})"))
+            Self::Elsewhere(format!("an engine-managed mount ({kind})"))
         }
     }
 }

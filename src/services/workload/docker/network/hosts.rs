@@ -18,7 +18,7 @@ pub(super) fn read(path: &Path) -> Result<String, String> {
     }
     let mut bytes = Vec::new();
     let read = File::open(path).and_then(|file| file.take(BYTES_MAX).read_to_end(&mut bytes));
-    if read.map_err(|error| format!("cannot read {}: {error}", path.display()))? as u64 == BYTES_MAX {
+    if read.map_err(|error| format!("could not read {}: {error}", path.display()))? as u64 == BYTES_MAX {
         return Err("its /etc/hosts is 1 MiB or larger".to_owned());
     }
     Ok(String::from_utf8_lossy(&bytes).into_owned())
@@ -33,7 +33,7 @@ pub(super) fn add<'a>(path: &Path, names: impl Iterator<Item = &'a str>) -> Resu
         let address = links::address_of(name);
         match address_of(&text, name) {
             None => lines.push(format!("{address}\t{name}\n")),
-            Some(other) if other != address => result = Err(format!("its /etc/hosts gives {name} the address {other}")),
+            Some(other) if other != address => result = Err(format!("its /etc/hosts already maps {name} to {other}")),
             Some(_) => {}
         }
     }
@@ -41,7 +41,7 @@ pub(super) fn add<'a>(path: &Path, names: impl Iterator<Item = &'a str>) -> Resu
         let break_before = if text.is_empty() || text.ends_with('\n') { "" } else { "\n" };
         let added = [break_before, &lines.concat()].concat();
         let written = OpenOptions::new().append(true).open(path).and_then(|mut file| file.write_all(added.as_bytes()));
-        written.map_err(|error| format!("cannot write {}: {error}", path.display()))?;
+        written.map_err(|error| format!("could not write {}: {error}", path.display()))?;
     }
     result
 }
@@ -74,10 +74,10 @@ mod tests {
             assert_eq!(fs::read_to_string(&path).unwrap(), format!("{before}\n{cache}\tcache\n{db}\tdb\n"));
         }
         fs::write(&path, "10.0.0.7 redis CACHE\n").unwrap();
-        assert_eq!(add(&path, names.into_iter()).unwrap_err(), "its /etc/hosts gives cache the address 10.0.0.7");
+        assert_eq!(add(&path, names.into_iter()).unwrap_err(), "its /etc/hosts already maps cache to 10.0.0.7");
         assert!(fs::read_to_string(&path).unwrap().ends_with("\tdb\n"), "the other link still gets its name");
         fs::write(&path, vec![b'#'; BYTES_MAX as usize]).unwrap();
         assert!(add(&path, names.into_iter()).unwrap_err().contains("1 MiB"));
-        assert!(add(&directory.path().join("gone"), names.into_iter()).unwrap_err().starts_with("cannot read"));
+        assert!(add(&directory.path().join("gone"), names.into_iter()).unwrap_err().starts_with("could not read"));
     }
 }

@@ -64,10 +64,11 @@ impl Listeners {
                         self.0.insert(key, listener);
                     }
                     Err(error) if error.kind() == io::ErrorKind::AddrInUse => {
-                        failures
-                            .push(format!("the link {link} needs port {port}, on which a container itself listens"));
+                        failures.push(format!(
+                            "the link {link} needs port {port}, but a container is already listening on it"
+                        ));
                     }
-                    Err(error) => failures.push(format!("the link {link} is closed: cannot {error}")),
+                    Err(error) => failures.push(format!("the link {link} is closed: could not {error}")),
                 }
             }
         }
@@ -99,7 +100,7 @@ async fn accept(listener: Arc<dyn TcpListener>, way: Way) {
         match accepted {
             Ok(tcp) => gateway.carry(&link, tcp).await,
             Err(error) => {
-                tracing::warn!(%link, %error, "cannot accept a container's connection");
+                tracing::warn!(%link, %error, "could not accept a connection from a container");
                 tokio::time::sleep(ACCEPT_PAUSE).await;
             }
         }

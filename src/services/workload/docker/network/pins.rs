@@ -26,7 +26,7 @@ pub(super) fn write(container: &Container, pinned: &[&Container]) -> Result<(), 
         return Ok(());
     }
     let path = Path::new(&container.hosts_path);
-    let failed = |why: String| format!("the container {} has not got the address: {why}", container.name);
+    let failed = |why: String| format!("could not update the addresses in the container {}: {why}", container.name);
     let before = hosts::read(path).map_err(failed)?;
     let after = with_pins(&before, container, pinned);
     if after == before {

@@ -26,7 +26,9 @@ pub(super) fn namespace(pid: u32, group: &str) -> io::Result<NetworkNamespace> {
         let process = File::open(format!("/proc/{pid}"))?;
         let open = |file: &str| openat(&process, file, OFlags::RDONLY | OFlags::CLOEXEC, Mode::empty()).map(File::from);
         if !io::read_to_string(open("cgroup")?)?.contains(group) {
-            return Err(io::Error::other("it is not the container's, so the engine may run on another host"));
+            return Err(io::Error::other(
+                "the process does not belong to the container, so the engine may be running on another host",
+            ));
         }
         NetworkNamespace::new(open("ns/net")?)
     };
@@ -34,7 +36,7 @@ pub(super) fn namespace(pid: u32, group: &str) -> io::Result<NetworkNamespace> {
         let has_exited = error.raw_os_error() == Some(rustix::io::Errno::SRCH.raw_os_error());
         let kind = if has_exited { io::ErrorKind::NotFound } else { error.kind() };
         let hint = if kind == io::ErrorKind::PermissionDenied { "; run the node as root" } else { "" };
-        io::Error::new(kind, format!("cannot enter the network of process {pid}: {error}{hint}"))
+        io::Error::new(kind, format!("could not enter the network namespace of process {pid}: {error}{hint}"))
     })
 }
 

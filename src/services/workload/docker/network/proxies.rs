@@ -36,10 +36,10 @@ pub(super) fn reload(container: &Container) -> Result<usize, String> {
         let workers = || processes().into_iter().filter(|pid| parent(*pid) == Some(master)).collect_set();
         let before = workers();
         let Some(pid) = i32::try_from(master).ok().and_then(Pid::from_raw) else { continue };
-        let failed = |why: &str| format!("the proxy in {} has not reloaded; {why}", container.name);
+        let failed = |why: &str| format!("the proxy in {} did not reload; {why}", container.name);
         kill_process(pid, signal).map_err(|error| failed(&error.to_string()))?;
         if !await_new_worker(&before, workers) {
-            return Err(failed("its output says why"));
+            return Err(failed("check its output for the cause"));
         }
         count += 1;
     }

@@ -49,7 +49,7 @@ pub(crate) fn managed(found: &mut Description, container: &Value) {
     let labels = &container["Config"]["Labels"];
     if is_set(&labels[OWNER]) {
         let message = format!("{} is a replica of the workload {}", name(container), text(&labels[WORKLOAD]));
-        found.refuse(ALREADY_MANAGED, message, "See it with: postroad workload list");
+        found.refuse(ALREADY_MANAGED, message, "To see it, run: postroad workload list");
     }
 }
 
@@ -62,7 +62,11 @@ pub(crate) fn state(found: &mut Description, container: &Value, is_podman: bool)
         "running" => {}
         "paused" => found.refuse(NOT_RUNNING, format!("{name} is paused"), format!("Run: docker unpause {name}")),
         "restarting" => {
-            found.refuse(NOT_RUNNING, format!("{name} keeps restarting"), format!("See why: docker logs {name}"));
+            found.refuse(
+                NOT_RUNNING,
+                format!("{name} keeps restarting"),
+                format!("Check its logs: docker logs {name}"),
+            );
         }
         other => {
             let message = format!("{name} is not running: its state is {other}");
@@ -70,24 +74,25 @@ pub(crate) fn state(found: &mut Description, container: &Value, is_podman: bool)
         }
     }
     if container["State"]["Health"]["Status"] == "unhealthy" {
-        let message = format!("{name} fails its own health check now, and an update would not prove itself so");
-        found.warn(UNHEALTHY, message, format!("See what the check says: docker inspect {name}"));
+        let message = format!("{name} is failing its own health check, so an update would fail its trial");
+        found.warn(UNHEALTHY, message, format!("To see the check's output, run: docker inspect {name}"));
     }
     managed(found, container);
     for (label, manager) in [("com.docker.swarm.task.id", "Swarm"), ("io.kubernetes.pod.uid", "Kubernetes")] {
         if is_set(&labels[label]) {
-            let message = format!("{name} belongs to {manager}, which would start it again");
-            found.refuse(ALREADY_MANAGED, message, "Add its image instead, with: postroad workload add");
+            let message = format!("{name} is managed by {manager}, which would restart it");
+            found.refuse(ALREADY_MANAGED, message, "Create a workload from its image instead: postroad workload add");
         }
     }
     if host["AutoRemove"] == true {
-        let message = format!("{name} was started with --rm, so its first stop would delete it");
-        found.refuse(AUTO_REMOVE, message, "Run it again without --rm");
+        let message = format!("{name} was started with --rm, so stopping it would delete it");
+        found.refuse(AUTO_REMOVE, message, "Recreate it without --rm");
     }
     let policy = text(&host["RestartPolicy"]["Name"]);
     if is_podman && !["", "no"].contains(&policy) {
-        let message = format!("{name} has --restart {policy}, which Podman cannot turn off while it runs");
-        found.refuse(RESTART_POLICY, message, "Run it again with --restart no");
+        let message =
+            format!("{name} has --restart {policy}, which Podman cannot turn off while the container is running");
+        found.refuse(RESTART_POLICY, message, "Recreate it with --restart no");
     }
 }
 
@@ -98,13 +103,17 @@ pub(crate) fn settings(found: &mut Description, container: &Value) {
     for mount in
         items(&container["Mounts"]).iter().filter(|mount| !["bind", "tmpfs", "volume"].contains(&text(&mount["Type"])))
     {
-        let message =
-            format!("{name} has a mount of the type {} at {}", text(&mount["Type"]), text(&mount["Destination"]));
-        found.refuse(HAS_MOUNTS, message, "Run it again with a volume or a bind mount there");
+        let message = format!(
+            "{name} has an unsupported mount of type {} at {}",
+            text(&mount["Type"]),
+            text(&mount["Destination"])
+        );
+        found.refuse(HAS_MOUNTS, message, "Recreate it with a volume or a bind mount at that path");
     }
     for (key, flag) in MODES.into_iter().filter(|(key, _)| text(&host[*key]).starts_with("container:")) {
         let message = format!("{name} shares a namespace with another container, which would not move with it");
-        let hint = format!("Run it again without {flag} {}, or put both into a Compose project", text(&host[key]));
+        let hint =
+            format!("Recreate it without {flag} {}, or put both containers in a Compose project", text(&host[key]));
         found.refuse(NEEDS_CONTAINER, message, hint);
     }
     let endpoints = || members(&container["NetworkSettings"]["Networks"]);
@@ -113,21 +122,22 @@ pub(crate) fn settings(found: &mut Description, container: &Value) {
         found.refuse(
             NEEDS_CONTAINER,
             message,
-            "Run it again without Docker's --link, or put both into a Compose project",
+            "Recreate it without Docker's --link, or put both containers in a Compose project",
         );
     }
 
     if is_set(&host["PortBindings"]) || host["PublishAllPorts"] == true {
         let bindings = members(&host["PortBindings"]).map(|(port, _)| port.trim_end_matches("/tcp"));
         let ports = if is_set(&host["PortBindings"]) { some(bindings) } else { "all".to_owned() };
-        let message = format!("{name} publishes ports ({ports}), and replicas on other hosts do not");
+        let message = format!("{name} publishes ports ({ports}), but replicas on other hosts will not");
         found.warn(HOST_PORTS, message, advice::PORTS);
     }
     for (network, _) in
         endpoints().filter(|(_, endpoint)| members(&endpoint["IPAMConfig"]).any(|(_, value)| is_set(value)))
     {
-        let message = format!("{name} has a fixed address in the network {network}, and clones on other hosts do not");
-        found.warn(SETTING_DROPPED, message, format!("Let its neighbors reach it by the name {name}"));
+        let message =
+            format!("{name} has a static address in the network {network}, but clones on other hosts will not");
+        found.warn(SETTING_DROPPED, message, format!("Have other containers connect to it by the name {name}"));
     }
     // A negative timeout means no timeout.
     if let Some(seconds) = container["Config"]["StopTimeout"].as_i64() {
@@ -139,9 +149,10 @@ pub(crate) fn settings(found: &mut Description, container: &Value) {
 /// `provided` lists the paths that every replica gets.
 pub(crate) fn written(found: &mut Description, container: &Value, changes: Option<&Value>, provided: &[&str]) {
     let name = name(container);
-    let hint = format!("Make sure that it can do without them. This lists them: docker diff {name}");
+    let hint = format!("Make sure that it does not need those files. To list them, run: docker diff {name}");
     let Some(changes) = changes else {
-        let message = format!("the engine has not said which files {name} has written, and its clones would lack them");
+        let message =
+            format!("the engine did not report which files {name} has written; its clones will not have them");
         return found.warn(FILES_WRITTEN, message, hint);
     };
     let mounts = items(&container["Mounts"]).iter().map(|mount| text(&mount["Destination"]));
@@ -159,7 +170,7 @@ pub(crate) fn written(found: &mut Description, container: &Value, changes: Optio
     if !files.is_empty() {
         found.warn(
             FILES_WRITTEN,
-            format!("{name} has changed {}, and its clones start without that", some(files)),
+            format!("{name} has modified {}, and its clones will start without those changes", some(files)),
             hint,
         );
     }

@@ -28,7 +28,7 @@ pub(crate) fn judge(found: &mut Description, model: &Value) {
         }
     }
     for key in unknown {
-        let message = format!("the project has {key}, which Postroad does not support");
+        let message = format!("the project uses {key}, which Postroad does not support");
         found.refuse(COMPOSE_UNSUPPORTED, message, format!("Remove {key}"));
     }
     for (key, network) in members(&model["networks"]) {
@@ -42,7 +42,7 @@ pub(crate) fn judge(found: &mut Description, model: &Value) {
             ("ipam.options", is_set(&network["ipam"]["options"])),
         ];
         for (setting, _) in dropped.into_iter().filter(|(_, is_given)| *is_given && !is_own) {
-            let message = format!("a host that lacks the network creates it without networks.{key}.{setting}");
+            let message = format!("networks.{key}.{setting} is ignored when a host has to create the network");
             found.warn(SETTING_DROPPED, message, format!("Create {} on each host first", text(&network["name"])));
         }
     }

@@ -44,7 +44,10 @@ pub(crate) fn judge(found: &mut Description, lines: &Lines, name: &str, service:
                 }
             }
             "use_api_socket" => {
-                let message = format!("the service {name} gets the engine's socket and your logins by use_api_socket");
+                let message = format!(
+                    "the service {name} sets use_api_socket, which gives it the engine's socket and your registry \
+                     credentials"
+                );
                 found.refuse(HAS_MOUNTS, message, format!("{}, and mount the socket under volumes", remove()));
             }
             "volumes_from" if items(value).iter().any(names_container) => {
@@ -56,52 +59,55 @@ pub(crate) fn judge(found: &mut Description, lines: &Lines, name: &str, service:
                     let place = format!("{setting} in {}", lines.place(name, key));
                     if !is_among(OF_SWARM, setting) {
                         let message =
-                            format!("the service {name} has deploy.{setting}, which Postroad does not support");
+                            format!("the service {name} uses deploy.{setting}, which Postroad does not support");
                         found.refuse(COMPOSE_UNSUPPORTED, message, format!("Remove {place}"));
                     } else if setting == "update_config" && value[setting]["order"].is_string() {
                         if others(&value[setting], "order").next().is_some() {
-                            let hint = "The workload's own flags say how long an update is tried, and when it fails";
-                            found.warn(SETTING_DROPPED, format!("replicas follow only the order of {place}"), hint);
+                            let hint = "Use the workload's own flags to set an update's trial period and when it fails";
+                            found.warn(SETTING_DROPPED, format!("replicas use only the order of {place}"), hint);
                         }
                     } else if value[setting] != "replicated" {
-                        let hint = "Only Swarm does. The workload's own flags say where it runs and how it is updated";
-                        found.warn(SETTING_DROPPED, format!("replicas do not follow {place}"), hint);
+                        let hint = "Only Swarm uses it. Use the workload's own flags to control placement and updates";
+                        found.warn(SETTING_DROPPED, format!("replicas ignore {place}"), hint);
                     }
                 }
             }
             "networks" if members(value).any(|(_, endpoint)| is_set(&endpoint["mac_address"])) => {
-                let message = format!("replicas do not follow mac_address in {}", lines.place(name, key));
-                found.warn(SETTING_DROPPED, message, "Make sure that the service can do without it");
+                let message = format!("replicas ignore mac_address in {}", lines.place(name, key));
+                found.warn(SETTING_DROPPED, message, "Make sure that the service does not depend on it");
             }
             "security_opt" => judge_profile(found, &lines.place(name, key), value),
             "pull_policy"
                 if *value == "build"
                     || pulls(service).is_none() && !is_among("missing if_not_present", text(value)) =>
             {
-                let message = format!("replicas do not follow {}", lines.place(name, key));
-                found.warn(SETTING_DROPPED, message, "An update builds only with --build");
+                let message = format!("replicas ignore {}", lines.place(name, key));
+                found.warn(SETTING_DROPPED, message, "An update builds images only with --build");
             }
             "external_links" | "network_mode" | "ipc" | "uts" | "pid" if names_container(value) => {
-                let message = format!("the service {name} needs a container outside the project, which would not move");
+                let message =
+                    format!("the service {name} needs a container outside the project, which would not move with it");
                 found.refuse(NEEDS_CONTAINER, message, format!("{}. {}", remove(), advice::LINK));
             }
             "ports" => {
                 let ports = some(items(value).iter().map(|port| port["target"].to_string()));
                 let message = format!(
-                    "{} publishes ports ({ports}), which replicas do only on the original's host or the only node",
+                    "{} publishes ports ({ports}), but replicas publish them only on the original's host, or if there \
+                     is only one node",
                     lines.place(name, key)
                 );
                 found.warn(HOST_PORTS, message, advice::PORTS);
             }
             "stop_grace_period" => found.stops_within(&format!("the service {name}"), seconds(text(value))),
             "cgroup_parent" | "mac_address" | "platform" | "pre_stop" => {
-                let message = format!("replicas do not follow {}", lines.place(name, key));
-                found.warn(SETTING_DROPPED, message, "Make sure that the service can do without it");
+                let message = format!("replicas ignore {}", lines.place(name, key));
+                found.warn(SETTING_DROPPED, message, "Make sure that the service does not depend on it");
             }
             _ if is_among(KEPT, key) || is_among(REPLACED, key) || key.starts_with("x-") => {}
             _ => {
-                let message = format!("the service {name} has {key}, which Postroad does not support");
-                let hint = format!("{}. A step before a start can be a service that others wait for", remove());
+                let message = format!("the service {name} uses {key}, which Postroad does not support");
+                let hint =
+                    format!("{}. To run a step before startup, make it a service that the others depend on", remove());
                 found.refuse(COMPOSE_UNSUPPORTED, message, if key.ends_with("_start") { hint } else { remove() });
             }
         }
@@ -132,7 +138,7 @@ fn judge_volume(found: &mut Description, place: &str, volume: &Value) {
     let unknown =
         if is_among("bind tmpfs volume", kind) { unknown.map(str::to_owned) } else { Some(format!("the type {kind}")) };
     if let Some(what) = unknown {
-        let message = format!("the mount at {path} has {what}, which Postroad does not support");
+        let message = format!("the mount at {path} uses {what}, which Postroad does not support");
         found.refuse(COMPOSE_UNSUPPORTED, message, format!("Change it in {place}"));
     }
 }
@@ -143,11 +149,15 @@ fn judge_profile(found: &mut Description, place: &str, options: &Value) {
     let profiles =
         items(options).iter().filter_map(|option| text(option).strip_prefix("seccomp")?.strip_prefix([':', '=']));
     for profile in profiles.filter(|profile| !is_among("builtin unconfined", profile)) {
-        let hint = format!("Put the file on each host, and give its absolute path in {place}");
+        let hint = format!("Put the file on each host, and use its absolute path in {place}");
         if profile.starts_with('/') {
-            found.warn(SETTING_DROPPED, "a seccomp profile is read on each host, and is not copied", hint);
+            found.warn(SETTING_DROPPED, "a seccomp profile is not copied, so it must exist on each host", hint);
         } else {
-            found.refuse(COMPOSE_UNSUPPORTED, "a seccomp profile has a relative path, which no host would find", hint);
+            found.refuse(
+                COMPOSE_UNSUPPORTED,
+                "a seccomp profile has a relative path, which the hosts cannot resolve",
+                hint,
+            );
         }
     }
 }

@@ -77,7 +77,8 @@ pub(crate) fn judge(contents: &Contents) -> Result<Vec<String>, String> {
         Contents::Project(contents) => project(contents),
     };
     let shown = |sentence: &str| cleaned(sentence, SENTENCE_CHARS_MAX);
-    let privileges = judged.map_err(|key| shown(&format!("the definition has {key}, which no replica may have")))?;
+    let privileges = judged
+        .map_err(|key| shown(&format!("the container definition has {key}, which is not allowed for replicas")))?;
     Ok(privileges.iter().map(|sentence| shown(sentence)).collect())
 }
 
@@ -125,10 +126,10 @@ fn project(project: &Project) -> Result<Vec<String>, String> {
             return Err(format!("services.{name}.{key}"));
         }
         if let Some(obstacle) = found.obstacles.first() {
-            return Err(format!("an obstacle ({})", obstacle.message));
+            return Err(format!("an unsupported setting ({})", obstacle.message));
         }
         all.extend(privileges(&format!("the service {name}"), service, &PRIVILEGES.map(|(_, key)| key)));
-        all.extend(reserves_devices(service).then(|| format!("the service {name} uses devices of its host")));
+        all.extend(reserves_devices(service).then(|| format!("the service {name} uses host devices")));
     }
     if let Some((key, _)) = project.own_networks.iter().find(|(_, network)| !is_plain(network)) {
         return Err(format!("networks.{key}"));
@@ -172,9 +173,11 @@ fn privileges(subject: &str, settings: &Object, keys: &[&str]) -> Vec<String> {
         let listed = || items(value).iter().map(|item| cleaned(text(item), 40)).collect::<Vec<_>>().join(", ");
         let driver = value["Type"].as_str().or_else(|| value["driver"].as_str()).unwrap_or_default();
         let what = match name {
-            "MaskedPaths" | "ReadonlyPaths" if !value.is_null() => "may use the kernel's files in /proc".to_owned(),
+            "MaskedPaths" | "ReadonlyPaths" if !value.is_null() => {
+                "can access protected kernel files in /proc".to_owned()
+            }
             _ if !is_set(value) => return None,
-            "Privileged" => "is privileged, which is as good as root on its host".to_owned(),
+            "Privileged" => "is privileged, which is equivalent to root on its host".to_owned(),
             "CapAdd" | "Capabilities" => format!("has the capabilities {}", listed()),
             "SecurityOpt" => format!("has the security options {}", listed()),
             "Runtime" => format!("uses the runtime {}", text(value)),
@@ -184,7 +187,7 @@ fn privileges(subject: &str, settings: &Object, keys: &[&str]) -> Vec<String> {
                 };
                 format!("uses the devices {}", items(value).iter().map(path).collect::<Vec<_>>().join(", "))
             }
-            "DeviceCgroupRules" | "DeviceRequests" => "uses devices of its host".to_owned(),
+            "DeviceCgroupRules" | "DeviceRequests" => "uses host devices".to_owned(),
             "Annotations" => "passes annotations to its runtime".to_owned(),
             "Sysctls" => format!("sets kernel parameters: {}", some(members(value).map(|(name, _)| name))),
             "LogConfig" if !["", "json-file", "local", "none"].contains(&driver) => {

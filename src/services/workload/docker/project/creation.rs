@@ -46,7 +46,7 @@ pub(crate) struct Creation<'a> {
 pub(super) fn project(setup: &Setup<'_>) -> Result<Project, EngineError> {
     match setup.contents()? {
         Contents::Project(project) => Ok(project),
-        Contents::Container(_) => Err(EngineError::refused("the workload is no Compose project")),
+        Contents::Container(_) => Err(EngineError::refused("the workload is not a Compose project")),
     }
 }
 
@@ -102,7 +102,7 @@ impl Creation<'_> {
                 copies.push(self.copy(&templates, &project, &naming, service, numbers));
             }
             if copies.is_empty() {
-                return Err(EngineError::refused("the project does not have the services that are to be created"));
+                return Err(EngineError::refused("the services to be created are not in the project"));
             }
             part.others.extend(try_join_all(copies).await?);
         }
@@ -120,8 +120,7 @@ impl Creation<'_> {
     ) -> Result<(String, String), EngineError> {
         let name = &service.name;
         let template = templates.iter().find(|template| template["Config"]["Labels"][COMPOSE_SERVICE] == name.as_str());
-        let template =
-            template.ok_or_else(|| EngineError::refused(format!("the Compose tool has not created {name}")))?;
+        let template = template.ok_or_else(|| EngineError::refused(format!("Compose did not create {name}")))?;
         let no_settings = Object::new();
         let stored = project.services.get(name).unwrap_or(&no_settings);
         let endpoints = endpoints(template);

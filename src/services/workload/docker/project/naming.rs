@@ -129,13 +129,13 @@ pub(crate) async fn take_name(client: &Client, plan: &ContainerPlan, container: 
             let id = text(&holder["Id"]);
             rename(client, id, &format!("{wanted}.blocked-{}", id.get(..SHORT_ID).unwrap_or(id))).await?;
         }
-        Some(_) => return Err(EngineError::refused(format!("another container has the name {wanted}"))),
+        Some(_) => return Err(EngineError::refused(format!("another container is already named {wanted}"))),
     }
     match rename(client, &container.id, wanted).await {
         // The engine reserves a name before it lists the container. The clone must not start until it is known whose
         // container that is.
         Err(error) if error.message.contains("already in use") => {
-            Err(EngineError::unavailable(format!("someone else is creating a container named {wanted}")))
+            Err(EngineError::unavailable(format!("another client is creating a container named {wanted}")))
         }
         renamed => renamed,
     }
@@ -150,7 +150,9 @@ pub(crate) async fn restore(client: &Client, workload: &Name) -> Result<(), Engi
         match rename(client, text(&container["Id"]), name).await {
             Ok(()) => {}
             Err(error) if error.is_transient() => return Err(error),
-            Err(error) => tracing::warn!(%workload, %error, "the original {name} has not got its name back"),
+            Err(error) => {
+                tracing::warn!(%workload, %error, "could not restore the name of the original container {name}")
+            }
         }
     }
     Ok(())
