@@ -53,24 +53,24 @@ impl Account {
         let name = entry.as_ref().map_or_else(|| user.to_string(), |entry| entry.name.clone());
         let primary = if user == own.0 { Some(own.1) } else { entry.as_ref().map(|entry| entry.gid) };
         let group = settings.group.as_deref().map(find_group).transpose()?.or(primary).ok_or_else(|| {
-            let error = format!("the user {name} is not in this host's user database, so it has no group");
-            StartError::not_set_up(error, "Name its group with --group")
+            let error = format!("user {name} has no group, because it is not in this host's user database");
+            StartError::not_set_up(error, "Specify a group with --group")
         })?;
         let group_name = settings.group.clone().unwrap_or_else(|| group.to_string());
 
         if let Some(allowed) = allowed {
-            let hint = "Choose another with --user and --group, or change that key and restart the node";
+            let hint = "Choose another with --user and --group, or change workload.users and restart the node";
             let listed = allowed.iter().map(|text| text.split_once(':').map_or((&**text, None), |(a, b)| (a, Some(b))));
             let listed: Vec<_> = listed.filter(|(of, _)| find_user(of).is_ok_and(|(of, _)| of == user)).collect();
             if listed.is_empty() {
-                let error = format!("workload.users of this host does not allow the user {name}");
+                let error = format!("workload.users on this host does not allow user {name}");
                 return Err(StartError::not_set_up(error, hint));
             }
             // Check the group too, because a group such as `disk` or `docker` is equivalent to root.
             let mut groups = primary.map_or(Ok(Vec::new()), |primary| groups_of(entry.as_ref(), primary))?;
             groups.extend(listed.iter().filter_map(|(_, group)| find_group((*group)?).ok()));
             if !groups.contains(&group) {
-                let error = format!("workload.users of this host does not allow {name} the group {group_name}");
+                let error = format!("workload.users on this host does not allow group {group_name} for user {name}");
                 return Err(StartError::not_set_up(error, hint));
             }
         }
@@ -79,8 +79,11 @@ impl Account {
         }
         if !own.0.is_root() {
             let wanted = if user == own.0 { format!("group {group_name}") } else { format!("user {name}") };
-            let error = format!("this node does not run as root, so it cannot give a replica the {wanted}");
-            return Err(StartError::not_set_up(error, "Run the node as root, and limit its users with workload.users"));
+            let error = format!("this node cannot run a replica as {wanted}, because it is not running as root");
+            return Err(StartError::not_set_up(
+                error,
+                "Run the node as root, and restrict the allowed users with workload.users",
+            ));
         }
         let groups = groups_of(entry.as_ref(), group)?.into_iter().map(Gid::as_raw).collect();
         Ok(Self { identity: Some(Identity { user: user.as_raw(), group: group.as_raw(), groups }), entry })
@@ -108,7 +111,7 @@ fn number(text: &str) -> Option<u32> {
 }
 
 fn found<T>(what: &str, name: &str, result: nix::Result<Option<T>>) -> Result<T, StartError> {
-    let hint = format!("Add the {what} there, or choose another with --{what}");
+    let hint = format!("Create the {what} on that host, or choose another with --{what}");
     match result {
         Ok(Some(entry)) => Ok(entry),
         Ok(None) => Err(StartError::not_set_up(format!("the {what} {name} does not exist on this host"), &hint)),
@@ -153,21 +156,21 @@ mod tests {
             (0, None, None, None, "unchanged"),
             (0, Some("root"), None, None, "unchanged"),
             (0, app, staff, None, changed),
-            (0, app, None, None, "the user 4000001 is not in this host's user database"),
+            (0, app, None, None, "user 4000001 has no group, because it is not in this host's user database"),
             (0, Some("no-such-user"), None, None, "the user no-such-user does not exist"),
             (0, Some("4294967295"), staff, None, "the user 4294967295 does not exist"),
             (0, None, Some("no-such-group"), None, "the group no-such-group does not exist"),
-            (0, None, None, app, "does not allow the user root"),
-            (0, Some("0"), None, app, "does not allow the user root"),
+            (0, None, None, app, "does not allow user root"),
+            (0, Some("0"), None, app, "does not allow user root"),
             (0, None, None, Some("no-such-user,root"), "unchanged"),
-            (0, app, Some("root"), Some("root,4000001:4000002"), "does not allow 4000001 the group root"),
-            (0, app, staff, Some("root:4000002,4000001"), "does not allow 4000001 the group 4000002"),
+            (0, app, Some("root"), Some("root,4000001:4000002"), "does not allow group root for user 4000001"),
+            (0, app, staff, Some("root:4000002,4000001"), "does not allow group 4000002 for user 4000001"),
             (0, app, staff, Some("4000001:4000002"), changed),
             (own, app, None, None, "unchanged"),
             (own, None, None, app, "unchanged"),
-            (own, Some("root"), None, None, "cannot give a replica the user root"),
-            (own, Some("root"), None, Some("root"), "cannot give a replica the user root"),
-            (own, None, Some("root"), None, "cannot give a replica the group root"),
+            (own, Some("root"), None, None, "cannot run a replica as user root"),
+            (own, Some("root"), None, Some("root"), "cannot run a replica as user root"),
+            (own, None, Some("root"), None, "cannot run a replica as group root"),
         ] {
             let found = outcome(node, user, group, allowed);
             assert!(found.contains(expected), "{node} {user:?} {group:?} {allowed:?}: {found}");

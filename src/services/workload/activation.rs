@@ -47,8 +47,8 @@ pub(super) async fn start_keeper(program: &Path, directory: &Path) -> io::Result
             }
             // The node's unit was installed without the keeper units.
             Err(error) if error.kind() == io::ErrorKind::NotFound => tracing::warn!(
-                "{shown} does not exist, so systemd neither enforces the replica's limits nor stops it cleanly. \
-                 Install the units again, with the same flags as before: postroad service install"
+                "systemd will not enforce the replica's limits or stop it cleanly, because {shown} does not exist. \
+                 Reinstall the units with the same flags as before: postroad service install"
             ),
             Err(error) => return Err(io::Error::other(format!("could not connect to {shown}: {error}"))),
         }

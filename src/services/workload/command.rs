@@ -94,7 +94,8 @@ impl Command {
     }
 
     fn start(&mut self) -> Result<(Vec<OwnedFd>, Pid), String> {
-        let (ends, streams) = streams(self.terminal).map_err(|error| format!("could not open its streams: {error}"))?;
+        let (ends, streams) =
+            streams(self.terminal).map_err(|error| format!("could not open the command's streams: {error}"))?;
         let command = self.launch.spawn_command(streams, EXECUTE_MAX).map_err(|error| error.to_string())?;
         Ok((ends, command))
     }

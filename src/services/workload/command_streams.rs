@@ -50,11 +50,11 @@ type Status = Arc<SetOnce<Result<i32, String>>>;
 pub(super) async fn start(replica: &RunningReplica, wanted: CommandRequest) -> Result<StartedCommand, String> {
     static COMMANDS: AtomicU64 = AtomicU64::new(0);
     if wanted.service.is_some() {
-        return Err("the workload is a process, and has no services".to_owned());
+        return Err("the workload is a process, so it has no services".to_owned());
     }
     let directory = replica.command_directory()?;
     let socket = format!("command-{}-{}.socket", std::process::id(), COMMANDS.fetch_add(1, Ordering::Relaxed));
-    let failed = |error: io::Error| format!("the command's streams have not arrived: {error}");
+    let failed = |error: io::Error| format!("could not receive the command's streams: {error}");
     // Bind through `/proc/self/fd`, because the full path may be too long for a socket address.
     let listener = File::open(directory)
         .and_then(|open| UnixListener::bind(format!("/proc/self/fd/{}/{socket}", open.as_raw_fd())))

@@ -122,7 +122,7 @@ async fn on_disk<T: Send + 'static>(work: impl FnOnce() -> io::Result<T> + Send 
 }
 
 async fn in_time<T>(work: impl Future<Output = Result<T, Error>>) -> Result<T, Error> {
-    let late = |_| Error::Failed("the data was not found within a minute. Check the host's disks".to_owned());
+    let late = |_| Error::Failed("locating the data timed out after a minute. Check the host's disks".to_owned());
     timeout(OPEN_MAX, work).await.map_err(late)?
 }
 
@@ -143,8 +143,8 @@ fn make_directory(path: &Path, mode: u32) -> io::Result<()> {
 fn make_parent(path: &Path, user: Option<&FileUser>) -> io::Result<()> {
     let Some(user) = user else { return make_directory(path, 0o755) };
     user.act(|| make_directory(path, 0o755)).map_err(|error| {
-        let advice = "Create the data's directory on this host, and give it to that user";
-        io::Error::other(format!("the user {} cannot make {}: {error}. {advice}", user.user, path.display()))
+        let advice = "Create the directory on this host, and make that user its owner";
+        io::Error::other(format!("user {} cannot create {}: {error}. {advice}", user.user, path.display()))
     })
 }
 
@@ -174,7 +174,9 @@ impl SystemData {
         if self.is_host {
             return Ok(());
         }
-        Err(Error::Unsound("this host runs no workloads. Set run under [workload] in its postroad.toml".to_owned()))
+        Err(Error::Unsound(
+            "this host does not run workloads. Set run under [workload] in its postroad.toml".to_owned(),
+        ))
     }
 
     /// The user that the copier acts as for this program's data, or `None` for the node's own user.
@@ -231,7 +233,8 @@ impl SystemData {
                 && found.refusal.is_none()
             {
                 let other = &other.root;
-                found.refusal = Some(format!("{root} and {other} share files on this host. Mount them by one name"));
+                found.refusal =
+                    Some(format!("{root} and {other} share files on this host. Mount them under a single name"));
             }
             all.push(found);
         }
@@ -334,7 +337,7 @@ impl SystemData {
             if let Some(container) = running
                 && purpose != DataPurpose::Send
             {
-                return Err(Error::Failed(format!("the container {container} still runs on this host's copy")));
+                return Err(Error::Failed(format!("the container {container} is still running on this host's copy")));
             }
         }
         if purpose == DataPurpose::Receive {
@@ -345,7 +348,7 @@ impl SystemData {
             }
             // Otherwise the copier would create a directory in place of a volume that was just pruned.
             if let Some(found) = all.iter().find(|found| found.path == self.own(NOWHERE)) {
-                return Err(Error::Failed(format!("{} was removed as soon as it was made", found.root)));
+                return Err(Error::Failed(format!("{} was removed immediately after it was created", found.root)));
             }
             let above: Vec<PathBuf> = all.iter().filter_map(|found| found.path.parent().map(Path::to_owned)).collect();
             // Create this directory as private, because release 0.3.0 refuses to start if others can access it.
@@ -401,7 +404,7 @@ impl SystemData {
         for scratch in self.scratches.take_abandoned() {
             spawn_blocking(move || {
                 if let Err(error) = scratch.clear() {
-                    tracing::warn!(path = %scratch.path.display(), %error, "a scratch directory cannot be deleted");
+                    tracing::warn!(path = %scratch.path.display(), %error, "could not delete a scratch directory");
                 }
             });
         }

@@ -205,7 +205,7 @@ fn clear(gate: &Gate) -> io::Result<()> {
         group.kill();
         sleep(CLEAR_INTERVAL);
     }
-    Err(io::Error::other("processes of an earlier replica are left"))
+    Err(io::Error::other("processes from an earlier replica are still running"))
 }
 
 /// Returns whether this cgroup or slice was named by a keeper whose replica has since stopped.

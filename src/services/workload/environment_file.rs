@@ -24,7 +24,7 @@ pub(super) fn read(setting: &str) -> Result<BTreeMap<String, String>, StartError
         Err(error) => {
             let hint = match error.kind() {
                 io::ErrorKind::NotFound => "Create it on this host, or change --env-file",
-                io::ErrorKind::PermissionDenied => "Let the replica's user read it",
+                io::ErrorKind::PermissionDenied => "Make it readable by the replica's user",
                 _ => "Correct the file",
             };
             return Err(failed(error.to_string(), hint));
@@ -32,10 +32,10 @@ pub(super) fn read(setting: &str) -> Result<BTreeMap<String, String>, StartError
     };
     let Parsed { variables, skipped, commented } = parse(&text).map_err(|why| failed(why, "Correct the file"))?;
     for line in skipped {
-        eprintln!("postroad: line {line} of {path} is ignored, because it is not of the form NAME=VALUE");
+        eprintln!("postroad: ignoring line {line} of {path}, because it is not of the form NAME=VALUE");
     }
     for line in commented {
-        eprintln!("postroad: the # in line {line} of {path} is part of the value. A comment needs a line of its own");
+        eprintln!("postroad: the # on line {line} of {path} is part of the value. Put comments on their own line");
     }
     Ok(variables)
 }
@@ -52,7 +52,7 @@ pub struct Parsed {
 pub fn parse(text: &str) -> Result<Parsed, String> {
     let text = text.replace("\r\n", "\n").replace('\r', "\n");
     if let Some((before, _)) = text.split_once('\0') {
-        return Err(format!("line {} has a zero byte", before.split('\n').count()));
+        return Err(format!("line {} contains a NUL byte", before.split('\n').count()));
     }
     let mut reader = Reader { rest: text.chars().peekable(), line: 1, is_after_blank: false, commented: Vec::new() };
     let mut variables = BTreeMap::new();
@@ -63,7 +63,7 @@ pub fn parse(text: &str) -> Result<Parsed, String> {
         let is_comment = matches!(reader.rest.peek(), Some('#' | ';'));
         let (start, end) = reader.until(if is_comment { &['\n'] } else { &['\n', '='] });
         if end == Some('=') {
-            let value = reader.value().ok_or_else(|| format!("a quote that opens in line {line} is never closed"))?;
+            let value = reader.value().ok_or_else(|| format!("unterminated quote on line {line}"))?;
             match name(&start) {
                 Some(name) => drop(variables.insert(name.to_owned(), value)),
                 None => skipped.push(line),
@@ -206,9 +206,9 @@ mod tests {
         assert_eq!(variables.keys().collect::<Vec<_>>(), ["A", "export", "exported"]);
         assert_eq!(skipped, [3, 4, 5, 6]);
         for text in ["A=1\nB='hush\nC=2", "A=1\nB=\"hush\\\"\n"] {
-            assert_eq!(parse(text).unwrap_err(), "a quote that opens in line 2 is never closed");
+            assert_eq!(parse(text).unwrap_err(), "unterminated quote on line 2");
         }
-        assert_eq!(parse("A=1\nB=\0").unwrap_err(), "line 2 has a zero byte");
+        assert_eq!(parse("A=1\nB=\0").unwrap_err(), "line 2 contains a NUL byte");
     }
 
     #[test]

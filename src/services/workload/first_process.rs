@@ -138,7 +138,7 @@ pub(super) fn run(part: &str) -> ExitCode {
         command::PART => command::run(&keeper),
         check::PART => check::run(&keeper),
         thawer::PART => thawer::run(&keeper),
-        _ => Err(io::Error::other("only a keeper starts this")),
+        _ => Err(io::Error::other("this internal command can only be started by a keeper")),
     };
     result.map_or_else(
         |error| {
@@ -174,12 +174,13 @@ fn enter_as_user() -> io::Result<()> {
     let user = geteuid().as_raw();
     let group = getegid().as_raw();
     unshare(UnshareFlags::NEWUSER).map_err(|error| {
-        let settings = "under systemd, run postroad service install; else see user.max_user_namespaces or seccomp";
-        io::Error::other(format!("a user namespace was refused: {error}; {settings}"))
+        let settings =
+            "under systemd, run postroad service install; otherwise check user.max_user_namespaces and seccomp";
+        io::Error::other(format!("could not create a user namespace: {error}; {settings}"))
     })?;
     become_namespace_owner(user, group).map_err(|error| {
-        let settings = "on Ubuntu, see the sysctl kernel.apparmor_restrict_unprivileged_userns";
-        io::Error::other(format!("the rights within a user namespace were refused: {error}; {settings}"))
+        let settings = "on Ubuntu, check the sysctl kernel.apparmor_restrict_unprivileged_userns";
+        io::Error::other(format!("could not get privileges in a user namespace: {error}; {settings}"))
     })
 }
 
@@ -205,9 +206,9 @@ fn own_proc() -> io::Result<()> {
         // The kernel reserves an empty directory for binfmt_misc, so a mount there hides nothing.
         let covered = places.find(|place| place.starts_with("/proc/") && !place.ends_with("/binfmt_misc"));
         let cause = covered.map_or_else(String::new, |place| {
-            format!("; only root gets one while {place} is covered by another mount, as in most containers")
+            format!("; this requires root while {place} is covered by another mount, as in most containers")
         });
-        io::Error::other(format!("a new /proc was refused: {error}{cause}"))
+        io::Error::other(format!("could not mount a new /proc: {error}{cause}"))
     })
 }
 

@@ -82,9 +82,9 @@ impl Freeze {
     fn check(&self) -> Result<(), &'static str> {
         let is_off = |switch: &Switch| !is_on(&switch.file).unwrap_or(false);
         if self.switches.iter().any(is_off) || ioctl_fionread(&self.writes) != Ok(0) {
-            Err("another program has thawed the replica during its pause, or has removed one of its cgroups")
+            Err("another program thawed the replica while it was paused, or removed one of its cgroups")
         } else if self.absent.iter().any(|group| fs::exists(group).unwrap_or(true)) {
-            Err("a container has started during the replica's pause")
+            Err("a container started while the replica was paused")
         } else {
             Ok(())
         }
@@ -146,7 +146,7 @@ impl Freezer {
         self.interrupt(&if self.waiting.is_some() {
             format!("the replica did not freeze within {limit} s: a process may be waiting for a disk")
         } else {
-            format!("the replica was thawed at its limit of {limit} s")
+            format!("the replica was thawed after reaching the pause limit of {limit} s")
         });
     }
 

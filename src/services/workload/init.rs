@@ -105,7 +105,7 @@ impl<'a> Init<'a> {
                 command.spawn().map_err(|error| format!("could not start the command: {error}"))
             }
             Action::Check { .. } if self.checks.len() >= CHECKS_MAX => {
-                Err("the commands of earlier checks are still running".to_owned())
+                Err("earlier health check commands are still running".to_owned())
             }
             Action::Check { command, timeout } => {
                 let launch = self.launch.of(command);

@@ -45,8 +45,8 @@ const LAST_LINES_WAIT: Duration = Duration::from_millis(250);
 /// After a failed start, how often the keeper kills the replica's processes until none is left.
 const KILL_INTERVAL: Duration = Duration::from_millis(5);
 
-const NO_CGROUP: &str = "this host gives the replica no cgroup of version 2, so it cannot be paused. Run the node as \
-    root, or under systemd with postroad service install, and restart the workload";
+const NO_CGROUP: &str = "the replica cannot be paused, because it has no v2 cgroup on this host. Run the node as \
+    root, or under systemd with postroad service install, then restart the workload";
 
 /// The keeper's main function. The node's first line says what to run. If that is not a program, the line is passed to
 /// `serve_containers`.
@@ -68,7 +68,7 @@ pub(super) fn run(serve_containers: impl AsyncFnOnce(&str, Node) -> io::Result<(
     match runtime.and_then(|runtime| runtime.block_on(work)) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
-            eprintln!("only a node starts this, beside a replica of a workload: {error}");
+            eprintln!("this internal command can only be started by a node, for a workload's replica: {error}");
             ExitCode::FAILURE
         }
     }
@@ -276,7 +276,7 @@ impl Watch<'_> {
     /// Forwards a request from the node to the first process. If that fails, the keeper replies with the error.
     fn forward_request(&self, request: &Request, to_first: &Outgoing) {
         if let Err(error) = to_first.send(request) {
-            let outcome = Err(format!("the replica takes no requests: {error}"));
+            let outcome = Err(format!("the replica is not accepting requests: {error}"));
             self.node.tell(&Report::Answer(Answer::new(request.request, outcome)));
         }
     }

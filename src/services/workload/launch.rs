@@ -84,7 +84,7 @@ impl Launch {
         let directory = match settings.workdir.as_deref() {
             Some(HOME) => entry.map(|entry| entry.dir).filter(|home| home.is_absolute()).ok_or_else(|| {
                 let error = "the replica's user has no home directory on this host".to_owned();
-                StartError::not_set_up(error, "Give --workdir as an absolute path")
+                StartError::not_set_up(error, "Set --workdir to an absolute path")
             })?,
             path => path.unwrap_or("/").into(),
         };
@@ -106,8 +106,8 @@ impl Launch {
         }
         if !files.is_empty() {
             let place = secret_files::provide(&files, identity.as_ref()).map_err(|error| {
-                let error = format!("could not make the replica's secret files: {error}");
-                StartError::not_set_up(error, "Let the node write to /run and mount a ramfs, or use --secret-env")
+                let error = format!("could not create the replica's secret files: {error}");
+                StartError::not_set_up(error, "Allow the node to write to /run and mount a ramfs, or use --secret-env")
             })?;
             fixed.insert(DIRECTORY_VARIABLE.to_owned(), place.to_string_lossy().into_owned());
         }
@@ -185,7 +185,7 @@ impl Launch {
             given.and_then(|()| give(io::stdout().as_fd())).and_then(|()| identity.assume()).map_err(|error| {
                 let user = identity.user;
                 let group = identity.group;
-                let error = format!("could not change to the user {user} and the group {group}: {error}");
+                let error = format!("could not switch to user {user} and group {group}: {error}");
                 StartError::not_set_up(error, "The node needs the capabilities CAP_CHOWN, CAP_SETUID and CAP_SETGID")
             })?;
             forbid_core_dumps()?;

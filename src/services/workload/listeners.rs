@@ -93,7 +93,7 @@ impl Owners {
                         Some(stranger)
                     }
                     None if is_own(&members(), listener) || !listeners(port).contains(&listener) => None,
-                    None => Some(format!("a process of the user {}", listener.user)),
+                    None => Some(format!("a process owned by user {}", listener.user)),
                 }
             };
             if let Some(stranger) = stranger {

@@ -78,11 +78,13 @@ impl ContainmentKind {
     /// Describes what this kind cannot guarantee, as a sentence without a final period.
     pub const fn gap(self) -> &'static str {
         match self {
-            Self::Cgroup => "what other services start for the replica, such as containers, does not stop with it",
-            Self::PidNamespace => {
-                "nothing limits the replica, and it stops when a service manager stops the node's whole cgroup"
+            Self::Cgroup => {
+                "anything that other services start for the replica, such as containers, is not stopped with it"
             }
-            Self::Reaper => "it would not stop the replica when its keeper is killed, so no keeper uses it",
+            Self::PidNamespace => {
+                "the replica has no resource limits, and it stops if a service manager stops the node's whole cgroup"
+            }
+            Self::Reaper => "keepers do not use it, because it would not stop the replica if the keeper were killed",
         }
     }
 }
@@ -298,11 +300,11 @@ impl StartError {
         match self {
             Self::TooLate => "No action is needed: the replica starts with the next lease",
             Self::NotExecuted { error, .. } if super::script::BadScript::is_written_as(error) => {
-                "Save it as UTF-8 with LF and no byte order mark, and install what its #! names"
+                "Save the script as UTF-8 with LF line endings and no byte order mark, and install its #! interpreter"
             }
-            Self::NotExecuted { .. } => "Check the workload's command, and that the file is there and executable",
-            Self::NotContained { .. } => "Run the node as root, or allow what this host has refused",
-            Self::NoKeeper { .. } => "Check the memory, the disk and the number of processes of this host",
+            Self::NotExecuted { .. } => "Check the workload's command, and that the file exists and is executable",
+            Self::NotContained { .. } => "Run the node as root, or allow the operations that this host denied",
+            Self::NoKeeper { .. } => "Check this host's memory, disk space and process limit",
             Self::NotSetUp { hint, .. } => hint,
         }
     }
@@ -311,13 +313,13 @@ impl StartError {
 impl fmt::Display for StartError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::TooLate => f.write_str("the replica was not started: its lease ends too soon"),
+            Self::TooLate => f.write_str("the replica was not started, because its lease expires too soon"),
             Self::NotExecuted { program, error } => write!(f, "could not run {}: {error}", program.display()),
             Self::NotContained { tried } => {
-                f.write_str("this host cannot contain a replica's processes")?;
+                f.write_str("this host cannot isolate a replica's processes")?;
                 tried.iter().try_for_each(|(kind, error)| write!(f, "; {kind}: {error}"))
             }
-            Self::NoKeeper { error } => write!(f, "the replica's keeper did not start it: {error}"),
+            Self::NoKeeper { error } => write!(f, "the keeper (watchdog process) did not start the replica: {error}"),
             Self::NotSetUp { error, .. } => f.write_str(error),
         }
     }

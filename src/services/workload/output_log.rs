@@ -161,7 +161,9 @@ const PART_BYTES_MAX: u64 = 256 << 10;
 #[doc(hidden)]
 pub fn read_timed(path: &Path, place: &OutputPlace) -> io::Result<TimedOutput> {
     let (name, mut file, before) = match place {
-        OutputPlace::Before(earlier) => find(path, earlier).ok_or_else(|| io::Error::other("they were replaced"))?,
+        OutputPlace::Before(earlier) => {
+            find(path, earlier).ok_or_else(|| io::Error::other("the older output has been rotated away"))?
+        }
         OutputPlace::Newest | OutputPlace::After(_) => (path.to_owned(), File::open(path)?, u64::MAX),
     };
     let metadata = file.metadata()?;

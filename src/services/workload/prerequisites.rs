@@ -36,7 +36,7 @@ fn find_missing_path(program: &ProgramSpec) -> Option<String> {
         let Some(path) = path else { continue };
         // The home directory and an optional environment file are written without a leading slash.
         if path.starts_with('/') && matches!(Path::new(path).try_exists(), Ok(false)) {
-            return Some(format!("the {what} {path} is missing there"));
+            return Some(format!("the {what} {path} does not exist on that host"));
         }
     }
     None
@@ -66,7 +66,7 @@ mod tests {
                 ..ProcessSettings::default()
             };
             let program = ProgramSpec { command: vec![command.clone()], settings, ..ProgramSpec::default() };
-            let expected = expected.map(|what| format!("the {what} {absent} is missing there"));
+            let expected = expected.map(|what| format!("the {what} {absent} does not exist on that host"));
             assert_eq!(find_obstacle(&program, None), expected);
         }
     }

@@ -58,7 +58,7 @@ const ANSWERS_MAX: usize = 16;
 /// The error for a request to a replica that has stopped.
 pub(super) const STOPPED: &str = "the replica has stopped";
 
-const STARTED_EARLIER: &str = "an earlier release has started the replica, so it must be restarted first";
+const STARTED_EARLIER: &str = "the replica must be restarted first, because it was started by an earlier release";
 
 /// The name of the replica directory inside the data directory.
 const DIRECTORY: &str = "workloads";
@@ -149,7 +149,7 @@ impl Replicas {
             // The replica was told to stop before it executed the program.
             Ok((Some(Report::Gone(_)), ..)) => Err(StartError::TooLate),
             silent => {
-                let error = if silent.is_ok() { "it has stopped" } else { "it does not answer" };
+                let error = if silent.is_ok() { "it has stopped" } else { "it is not responding" };
                 // Closing the connection cancels the start, because a keeper writes its record first and then starts
                 // nothing if its connection is closed.
                 drop(silent);
@@ -315,7 +315,7 @@ impl RunningReplica {
                 None => self.record.first.descendants(),
             })
         });
-        looking.await.map_err(|error| format!("the owner of port {port} was not found: {error}"))?
+        looking.await.map_err(|error| format!("could not determine the owner of port {port}: {error}"))?
     }
 
     /// Sends a signal to the replica's program.
@@ -342,8 +342,8 @@ impl RunningReplica {
         if !self.record.takes_pauses {
             let workload = &self.record.label.policy;
             return Err(format!(
-                "an earlier release has started the replica, and its keeper cannot pause it. Restart it once: \
-                 postroad workload restart {workload}"
+                "the replica cannot be paused, because it was started by an earlier release. Restart it once: postroad \
+                 workload restart {workload}"
             ));
         }
         self.ask(pause, within).await
@@ -361,7 +361,9 @@ impl RunningReplica {
         // Include the PID, so that a late reply to the node's previous run cannot match a request from this run.
         let request = (u64::from(std::process::id()) << 40) + REQUESTS.fetch_add(1, Ordering::Relaxed);
         let mut answers = self.answers.resubscribe();
-        self.orders.send(&Request { request, action }).map_err(|_| "its keeper takes no requests".to_owned())?;
+        self.orders
+            .send(&Request { request, action })
+            .map_err(|_| "its keeper is not accepting requests".to_owned())?;
         let answer = async {
             loop {
                 match answers.recv().await {
@@ -371,7 +373,7 @@ impl RunningReplica {
                 }
             }
         };
-        let late = |_| Err(format!("the replica has not answered within {} s", within.as_secs_f64()));
+        let late = |_| Err(format!("the replica did not respond within {} s", within.as_secs_f64()));
         timeout(within, answer).await.unwrap_or_else(late)
     }
 

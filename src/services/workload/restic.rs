@@ -120,9 +120,9 @@ fn checked_variables(repository: &Repository) -> Result<BTreeMap<String, String>
     location::check(&repository.location).map_err(|refusal| refuse(&refusal.message))?;
     // Discard the parser's error, which could reveal a value.
     let variables: BTreeMap<String, String> = serde_json::from_slice(repository.variables.expose())
-        .map_err(|_| refuse("the variables of the backups are unreadable"))?;
+        .map_err(|_| refuse("the backup environment variables are unreadable"))?;
     if variables.keys().any(|name| !location::VARIABLES.contains(&name.as_str())) {
-        return Err(refuse("the backups have a variable that this host does not give to restic"));
+        return Err(refuse("the backup settings include a variable that this host does not pass to restic"));
     }
     Ok(variables)
 }
@@ -131,7 +131,7 @@ fn checked_id(snapshot: &str) -> Result<&str, BackupError> {
     if is_snapshot_id(snapshot) {
         return Ok(snapshot);
     }
-    Err(failure(BackupCause::Other, "that is not the id of a backup", "List the moments again, and choose another"))
+    Err(failure(BackupCause::Other, "invalid backup id", "Choose another restore point from the list"))
 }
 
 /// The node's `PATH` without relative entries, which would resolve to a workload's files.
@@ -167,7 +167,7 @@ fn escaped(text: &str) -> String {
 
 fn not_started(error: &io::Error) -> BackupError {
     if error.kind() == io::ErrorKind::NotFound {
-        let advice = "Install the package restic there, or run postroad setup again";
+        let advice = "Install the restic package on that host, or run postroad setup again";
         return failure(BackupCause::NoRestic, "restic is not installed on this host", advice);
     }
     let advice = "Check that the node's user can run restic version";
@@ -189,7 +189,7 @@ impl Restic {
         let temporary = node.join(DIRECTORY).join("tmp");
         let made = spawn_blocking(move || DirBuilder::new().recursive(true).mode(0o700).create(temporary)).await;
         made.map_err(io::Error::other).flatten().map_err(|error| {
-            let what = format!("could not make restic's directory in {}: {error}", node.display());
+            let what = format!("could not create restic's directory in {}: {error}", node.display());
             failure(BackupCause::Other, &what, "Check that disk")
         })?;
 
@@ -204,7 +204,7 @@ impl Restic {
                 &format!("this host has restic {release}, which is too old"),
                 &advice,
             )),
-            None => Err(failure(BackupCause::NoRestic, "the restic of this host does not say its release", &advice)),
+            None => Err(failure(BackupCause::NoRestic, "restic on this host did not report its version", &advice)),
         }
     }
 
@@ -356,7 +356,7 @@ impl Restic {
             && let Err(error) = self.forget(&made.snapshot).await
         {
             let id = &made.snapshot[..8];
-            let what = format!("restic could not read every file, nor remove that snapshot: {}", error.reason);
+            let what = format!("restic could not read every file, or remove the partial snapshot: {}", error.reason);
             return Err(failure(BackupCause::Data, &what, &format!("Remove it with restic forget {id}")));
         }
         Ok((ended, made))
@@ -374,7 +374,7 @@ impl Restic {
         if let Some(made) = output::made_backup(&answer, WARM_UP_TIME)
             && let Err(error) = self.forget(&made.snapshot).await
         {
-            tracing::debug!(reason = error.reason, "the snapshot of a warm-up stays until old backups are removed");
+            tracing::debug!(reason = error.reason, "a warm-up snapshot remains until old backups are removed");
         }
         Ok(())
     }

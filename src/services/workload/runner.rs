@@ -82,9 +82,8 @@ impl SystemReplicaRunner {
         let opened =
             if is_host { Replicas::open(data, OWN_PROGRAM) } else { Ok(Replicas::remaining(data, OWN_PROGRAM)) };
         let opened = opened.map_err(|error| {
-            let message =
-                format!("could not make the directory for replicas of workloads in {}: {error}", data.display());
-            Failure::failed("COPIES", message).hint("Check its owner and the disk")
+            let message = format!("could not create the replica directory in {}: {error}", data.display());
+            Failure::failed("COPIES", message).hint("Check the directory's owner and the disk")
         });
         opened.map(|replicas| Self { replicas, is_host, allowed_users: None, data: SystemData::new(data, is_host) })
     }
@@ -124,7 +123,7 @@ fn spec(start: ReplicaStart, allowed_users: Option<Vec<String>>) -> ReplicaSpec 
 /// Describes any guarantee that this host cannot provide for a replica.
 fn gap(replica: &RunningReplica, wanted: Limits) -> Option<String> {
     if replica.limits() != wanted {
-        return Some("some of its limits are not enforced: this host has no cgroups for them".to_owned());
+        return Some("some of its limits are not enforced: this host has no cgroup controllers for them".to_owned());
     }
     (replica.containment() != ContainmentKind::Cgroup).then(|| replica.containment().gap().to_owned())
 }
@@ -181,10 +180,10 @@ impl From<ReplicaEnd> for replica::ReplicaEnd {
         match end {
             ReplicaEnd::NotStarted(StartError::TooLate) | ReplicaEnd::Stopped | ReplicaEnd::Killed => kept(None),
             ReplicaEnd::NotStarted(error) => exited(format!("{error}. {}", error.hint())),
-            ReplicaEnd::Exited { status } => exited(format!("its program stopped with exit status {status}")),
-            ReplicaEnd::ContainerExited => exited("its container has stopped".to_owned()),
+            ReplicaEnd::Exited { status } => exited(format!("its program exited with status {status}")),
+            ReplicaEnd::ContainerExited => exited("its container stopped".to_owned()),
             ReplicaEnd::OutOfMemory => exited("it ran out of memory, and the kernel killed it".to_owned()),
-            ReplicaEnd::Expired => kept(Some("its node reached no majority of the relays that vote on it")),
+            ReplicaEnd::Expired => kept(Some("its node could not reach a quorum of its voting relays")),
             ReplicaEnd::KeeperLost => {
                 kept(Some("its keeper (watchdog process) was killed, or froze until its deadline"))
             }

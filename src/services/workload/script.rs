@@ -46,7 +46,7 @@ fn cause(start: &[u8]) -> Option<String> {
     }
     let line = String::from_utf8_lossy(start.strip_prefix(b"#!")?.split(|byte| *byte == b'\n').next()?);
     if line.ends_with('\r') {
-        return Some("it has Windows line ends (CRLF)".to_owned());
+        return Some("it has Windows line endings (CRLF)".to_owned());
     }
     let interpreter = line.split([' ', '\t']).find(|word| !word.is_empty())?;
     let is_missing = !Path::new("/").join(interpreter).exists();

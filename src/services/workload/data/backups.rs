@@ -56,7 +56,7 @@ async fn on_own_disk<T: Send + 'static>(
         let what = format!("could not use the scratch directory in the node's data directory: {error}");
         match error.kind() {
             io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => {
-                failure(BackupCause::Full, &what, "Make room there")
+                failure(BackupCause::Full, &what, "Free some space on that disk")
             }
             _ => failure(BackupCause::Other, &what, "Check that disk"),
         }
@@ -70,8 +70,8 @@ async fn on_share<T: Send + 'static>(
     if let Ok(Ok(done)) = timeout(SHARE_TIME_MAX, spawn_blocking(work)).await {
         return done;
     }
-    let advice = "Check its disk or its server, and this host's mount of it";
-    Err(failure(BackupCause::Unreachable, "the directory of the backups does not answer", advice))
+    let advice = "Check its disk or file server, and the mount on this host";
+    Err(failure(BackupCause::Unreachable, "the backup directory is not responding", advice))
 }
 
 /// Creates a repository under a temporary name and renames it into place.
@@ -86,8 +86,8 @@ async fn create_by_renaming(restic: &Restic, path: String) -> Result<(), BackupE
     on_share(move || {
         let renamed = made.and_then(|()| {
             fs::rename(&unfinished, &path).map_err(|error| {
-                let what = format!("could not make the repository {path}: {error}");
-                failure(BackupCause::Other, &what, "Move away what is there")
+                let what = format!("could not create the repository {path}: {error}");
+                failure(BackupCause::Other, &what, "Move the existing files at that path elsewhere")
             })
         });
         if renamed.is_err() {
@@ -155,8 +155,12 @@ impl SystemData {
             backup_file::encrypt_with_passphrase(&document, passphrase, CLUSTER_WORK_FACTOR)
         });
         let bytes = encrypting.await.map_err(io::Error::other).flatten().map_err(|error| {
-            let what = format!("could not encrypt the cluster's backup: {error}");
-            failure(BackupCause::Other, &what, "Give postroad backups set a key file with one line of text")
+            let what = format!("could not encrypt the cluster backup: {error}");
+            failure(
+                BackupCause::Other,
+                &what,
+                "Run postroad backups set with a key file that contains one line of text",
+            )
         })?;
         let tags =
             Tags { bytes: Some(bytes.len() as u64), files: None, run: Some(run), cluster: repository.cluster.clone() };

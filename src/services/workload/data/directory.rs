@@ -25,16 +25,17 @@ fn refusal(directory: &str, why: &str) -> Error {
 fn cannot_write(directory: &str, error: &io::Error, user: Option<u32>) -> Error {
     let advice = match (error.kind(), user) {
         (io::ErrorKind::ReadOnlyFilesystem, _) => {
-            "Name another directory, or allow this one with ReadWritePaths= in the node's systemd unit".to_owned()
+            "Choose another directory, or add this one to ReadWritePaths= in the node's systemd unit".to_owned()
         }
         (io::ErrorKind::PermissionDenied, Some(user)) => {
             format!(
-                "Name a directory that the user {user} may write, since workload.users limits the node to that user"
+                "Choose a directory that user {user} can write to, because workload.users restricts the node to that \
+                 user"
             )
         }
-        _ => "Name a directory that the node's user may write".to_owned(),
+        _ => "Choose a directory that the node's user can write to".to_owned(),
     };
-    refusal(directory, &format!("cannot be written: {error}. {advice}"))
+    refusal(directory, &format!("is not writable: {error}. {advice}"))
 }
 
 /// Lists `top` and all directories under it, parents first. Returns `None` if it finds anything else, or too many.
@@ -86,9 +87,10 @@ fn prepare(top: &Path, roots: &[PathBuf]) -> io::Result<bool> {
 /// Checks that a restore may write to `directory`, and returns it with symbolic links resolved. `data` holds the
 /// workload's own roots.
 fn judge(directory: &str, node: &Path, data: &[Found]) -> Result<PathBuf, Error> {
-    let refuse = |why: &str| Err(refusal(directory, &format!("{why}. Name another directory, such as /srv/restored")));
+    let refuse =
+        |why: &str| Err(refusal(directory, &format!("{why}. Choose another directory, such as /srv/restored")));
     if !directory.starts_with('/') || directory.split('/').any(|part| part == "..") {
-        return refuse("is not an absolute path without ..");
+        return refuse("must be an absolute path and must not contain \"..\"");
     }
     if fitness::is_hidden_by_unit(Path::new(directory)) {
         return refuse("is hidden from the node by ProtectHome= or PrivateTmp= in its systemd unit");
@@ -96,13 +98,13 @@ fn judge(directory: &str, node: &Path, data: &[Found]) -> Result<PathBuf, Error>
     let top = fitness::resolve(Path::new(directory)).map_err(|error| cannot_write(directory, &error, None))?;
     let overlaps = |other: &Path| top.starts_with(other) || other.starts_with(&top);
     if fitness::is_system(&top) {
-        return refuse("belongs to the host's system");
+        return refuse("is a system directory");
     }
     if overlaps(node) {
-        return refuse(&format!("overlaps {}, which has the node's own keys and store", node.display()));
+        return refuse(&format!("overlaps {}, which holds the node's own keys and state", node.display()));
     }
     if let Some(found) = data.iter().find(|found| overlaps(&found.path)) {
-        return refuse(&format!("overlaps {}, which has the workload's data", found.root));
+        return refuse(&format!("overlaps {}, which holds the workload's data", found.root));
     }
     Ok(top)
 }
@@ -137,7 +139,7 @@ impl SystemData {
             };
             match prepared {
                 Ok(true) => Ok((top, paths)),
-                Ok(false) => Err(refusal(&directory, "is not empty. Name a new directory, or an empty one")),
+                Ok(false) => Err(refusal(&directory, "is not empty. Choose a new or empty directory")),
                 Err(error) => Err(cannot_write(&directory, &error, rights.map(|user| user.user))),
             }
         };

@@ -26,7 +26,8 @@ const SYSTEM_TREES: &str = "/bin /boot /dev /etc/postroad /etc/ssh /etc/ssl/cert
     /sbin /sys /usr/bin /usr/lib /usr/lib64 /usr/sbin /usr/share/zoneinfo /var/lib/containerd \
     /var/lib/docker/containers /var/log/journal";
 
-const PROVIDE: &str = "or provide it on each host, and declare it with --mount NAME=host or leave it out of --data-in";
+const PROVIDE: &str =
+    "or provide it on each host and either declare it with --mount NAME=host or omit it from --data-in";
 
 /// Resolves the symbolic links in a path whose last components may not exist.
 pub(super) fn resolve(path: &Path) -> io::Result<PathBuf> {
@@ -49,16 +50,19 @@ pub(super) fn is_system(path: &Path) -> bool {
 pub(super) fn of_place(path: &Path, node: &Path, workload: &Name) -> Option<String> {
     let is_bound = path.starts_with(node.join(storage::DIRECTORY).join(workload.as_str()));
     if is_system(path) {
-        Some(format!("belongs to the host's system. Name a directory that has only the workload's data; {PROVIDE}"))
+        Some(format!("is a system path. Use a directory that holds only the workload's data, {PROVIDE}"))
     } else if node.starts_with(path) || path.starts_with(node) && !is_bound {
-        Some(format!("overlaps {}, which has the node's own keys and store. Keep the data elsewhere", node.display()))
+        Some(format!("overlaps {}, which holds the node's own keys and state. Move the data elsewhere", node.display()))
     } else {
         None
     }
 }
 
 pub(super) fn elsewhere(what: &str) -> String {
-    format!("is on {what}, of which no sound copy can be made. Move it to a local ext4, XFS or btrfs; {PROVIDE}")
+    format!(
+        "is on {what}, which cannot be copied consistently. Move it to a local ext4, XFS or btrfs file system, \
+         {PROVIDE}"
+    )
 }
 
 pub(super) fn of_file_system(path: &Path) -> io::Result<Option<String>> {
@@ -66,7 +70,7 @@ pub(super) fn of_file_system(path: &Path) -> io::Result<Option<String>> {
     let kind = if path.exists() { MountKind::Data } else { MountKind::Host };
     if let Some(point) = unmounted::point_of(path, kind) {
         return Ok(Some(format!(
-            "needs {}, which is not mounted. Mount it, or take it out of /etc/fstab",
+            "needs {}, which is not mounted. Mount it, or remove it from /etc/fstab",
             point.display()
         )));
     }
@@ -141,7 +145,7 @@ mod tests {
             assert!(refusal(path).unwrap().contains("system"), "{path}");
         }
         for path in ["/opt/road", "/opt/road/node", "/opt/road/node/copies", "/opt/road/node/mounts/blog/project"] {
-            assert!(refusal(path).unwrap().contains("store"), "{path}");
+            assert!(refusal(path).unwrap().contains("keys and state"), "{path}");
         }
     }
 }

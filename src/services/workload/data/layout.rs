@@ -35,7 +35,9 @@ pub(super) fn places(roots: &[DataRoot]) -> Result<Vec<PathBuf>, Error> {
             DataRoot::Volume(name) => below(name).map(|name| Path::new(&volumes).join(name)),
             DataRoot::Path(path) => below(path),
         };
-        place.ok_or_else(|| Error::Unsound(format!("{root} cannot be kept below a directory. Name it without ..")))
+        place.ok_or_else(|| {
+            Error::Unsound(format!("{root} cannot be stored under a directory. Use a path without \"..\""))
+        })
     };
     roots.iter().map(place).collect()
 }

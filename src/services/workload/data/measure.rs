@@ -40,7 +40,7 @@ impl SystemData {
             fit.extend((is_there && found.refusal.is_none()).then_some(found));
         }
         let clock = BootClock::start().map_err(|error| Error::Failed(format!("could not start a clock: {error}")))?;
-        let mut estimated = Err(Error::Unsound("workload.users names no user that this host has".to_owned()));
+        let mut estimated = Err(Error::Unsound("none of the users in workload.users exists on this host".to_owned()));
         for user in self.users_for_measuring().await? {
             estimated = estimate(&self.files(None, fit.clone(), user).await?, &*self.threads(), &clock).await;
             if estimated.is_ok() {

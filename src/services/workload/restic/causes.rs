@@ -87,19 +87,19 @@ const KNOWN: &[Known] = &[
         phrases: &["wrong password or no key found"],
         cause: BackupCause::WrongPassword,
         what: "the key does not open the repository",
-        advice: "Give postroad backups set the key file with which it was made, or another location",
+        advice: "Run postroad backups set with the key file that created the repository, or with another location",
     },
     Known {
         phrases: &["repository is already locked"],
         cause: BackupCause::Locked,
-        what: "another restic has locked the repository",
-        advice: "Let that one finish; the lock of one that has died is removed after 30 minutes",
+        what: "the repository is locked by another restic process",
+        advice: "Wait for it to finish. A stale lock is removed after 30 minutes",
     },
     Known {
         phrases: &["unsupported repository version"],
         cause: BackupCause::NoRestic,
-        what: "a newer restic than this host's has made the repository",
-        advice: "Install the same release of restic on all hosts",
+        what: "the repository requires a newer restic than this host has",
+        advice: "Install the same version of restic on all hosts",
     },
     Known {
         // Hosts only accept backends that the official restic build supports. Debian 13 builds it without Azure.
@@ -111,14 +111,14 @@ const KNOWN: &[Known] = &[
     Known {
         phrases: &["is damaged: ciphertext verification failed", "repository already contains keys"],
         cause: BackupCause::Other,
-        what: "the repository is damaged, or was never completed",
+        what: "the repository is damaged, or was never fully initialized",
         advice: "If it has no backups yet, delete it; otherwise run restic check on it",
     },
     Known {
         phrases: &["no matching id found"],
         cause: BackupCause::Absent,
-        what: "the repository does not have that backup",
-        advice: "List the moments again, and choose another",
+        what: "that backup is not in the repository",
+        advice: "Choose another restore point from the list",
     },
     Known {
         // The messages from disks and shares, MinIO, Ceph, Backblaze and the REST server.
@@ -131,14 +131,14 @@ const KNOWN: &[Known] = &[
             "insufficient storage",
         ],
         cause: BackupCause::Full,
-        what: "the storage of the backups is full",
-        advice: "Make room there, or raise its quota",
+        what: "the backup storage is full",
+        advice: "Free some space there, or raise its quota",
     },
     Known {
         phrases: &["read-only file system", "permission denied"],
         cause: BackupCause::Denied,
-        what: "the node may not use the repository's files",
-        advice: "Let the node's user read and write them. Nodes that run as different users need a bucket",
+        what: "the node does not have permission to use the repository's files",
+        advice: "Give the node's user read and write access. If the nodes run as different users, use a bucket",
     },
     Known {
         phrases: &[
@@ -155,8 +155,8 @@ const KNOWN: &[Known] = &[
             "no credentials found",
         ],
         cause: BackupCause::Denied,
-        what: "the storage refuses the credentials",
-        advice: "Give postroad backups set an --env-file whose credentials may list, read, write and delete there",
+        what: "the storage rejected the credentials",
+        advice: "Run postroad backups set with an --env-file whose credentials can list, read, write and delete there",
     },
     Known {
         phrases: &[
@@ -176,7 +176,7 @@ const KNOWN: &[Known] = &[
             "stale file handle",
         ],
         cause: BackupCause::Unreachable,
-        what: "this host does not reach the storage of the backups",
+        what: "this host cannot reach the backup storage",
         advice: CHECK_NETWORK,
     },
 ];
@@ -186,7 +186,7 @@ const ABSENT: &Known = &Known {
     phrases: &["does not exist", "no such file or directory", "not found", ": 404:"],
     cause: BackupCause::Absent,
     what: "the repository is missing",
-    advice: "Bring it back, or begin a new one with postroad backups disable and then backups set",
+    advice: "Restore it, or create a new one with postroad backups disable and then backups set",
 };
 
 /// Builds an error that is short enough for the cluster to store without truncation. `advice` is one sentence.
@@ -281,13 +281,12 @@ pub(super) fn explain(ended: &Ended, node: &Path, secrets: Vec<String>) -> Backu
         None => what.to_owned(),
     };
     if ended.has_left_snapshot() {
-        let advice =
-            "Let the credentials delete there, or remove old snapshots with restic forget from another machine";
-        return failure(BackupCause::Denied, "the storage refuses to remove a snapshot", advice);
+        let advice = "Allow the credentials to delete, or remove old snapshots with restic forget from another machine";
+        return failure(BackupCause::Denied, "the storage did not allow a snapshot to be removed", advice);
     }
     if ended.outcome == Outcome::INCOMPLETE {
         let file = lines.iter().rfind(|line| !line.starts_with("Warning: "));
-        let advice = "Check the disk, and that the node's user may read the data";
+        let advice = "Check the disk, and that the node's user can read the data";
         return failure(BackupCause::Data, &quote("restic could not read every file", file), advice);
     }
 
@@ -298,8 +297,8 @@ pub(super) fn explain(ended: &Ended, node: &Path, secrets: Vec<String>) -> Backu
             return failure(known.cause, &quote(known.what, Some(line)), known.advice);
         }
         if known.cause == BackupCause::Full {
-            let what = format!("the disk of {} is full", node.display());
-            return failure(BackupCause::Full, &what, "Make room there");
+            let what = format!("the disk that holds {} is full", node.display());
+            return failure(BackupCause::Full, &what, "Free some space on that disk");
         }
     }
 
@@ -308,12 +307,12 @@ pub(super) fn explain(ended: &Ended, node: &Path, secrets: Vec<String>) -> Backu
     let last = lines.iter().rfind(is_error).or(lines.last());
     match ended.outcome {
         Outcome::Unanswered(time) => {
-            let what = format!("restic got no answer from the storage within {}", duration(time));
+            let what = format!("restic got no response from the storage within {}", duration(time));
             failure(BackupCause::Unreachable, &quote(&what, last), CHECK_NETWORK)
         }
         Outcome::Unfinished(time) => {
-            let what = format!("restic has not finished within {}", duration(time));
-            failure(BackupCause::Other, &what, "Check how fast this host reaches the storage")
+            let what = format!("restic did not finish within {}", duration(time));
+            failure(BackupCause::Other, &what, "Check the speed of this host's connection to the storage")
         }
         Outcome::Stalled(time) => {
             let what = format!("restic was aborted, because it made no progress for {}", duration(time));
@@ -323,8 +322,8 @@ pub(super) fn explain(ended: &Ended, node: &Path, secrets: Vec<String>) -> Backu
             failure(BackupCause::Other, "restic was killed", "Check whether this host has run out of memory")
         }
         Outcome::Exited(_) | Outcome::GivenUp => {
-            let advice = "Check the location, and the storage's log, room and quota";
-            failure(BackupCause::Other, &quote("restic has failed", last), advice)
+            let advice = "Check the location, and the storage's log, free space and quota";
+            failure(BackupCause::Other, &quote("restic failed", last), advice)
         }
     }
 }
@@ -361,7 +360,7 @@ mod tests {
         let lock = "Save(<lock/974e4dc1f5>)";
         for (errors, cause, quoted) in [
             (opening("stat /mnt/b/cluster/config: no such file or directory"), Absent, "/mnt/b/cluster/config"),
-            (opening("Stat: The specified key does not exist."), Absent, "key does not exist. Bring"),
+            (opening("Stat: The specified key does not exist."), Absent, "key does not exist. Restore"),
             (opening("<config/> does not exist"), Absent, "does not exist"),
             (retry(config, "Stat: The specified bucket does not exist"), Absent, "missing: Stat: The specified bucket"),
             (exit(r#"no matching ID found for prefix \"0123abcd\""#), Absent, "0123abcd"),
@@ -382,7 +381,7 @@ mod tests {
             (exit(&locked.replace('\n', "\\n")), Locked, "PID 5322 on vm"),
             (full.to_owned(), Full, "/mnt/b/data"),
             (exit(full), Full, "no space left"),
-            (full.replace("/mnt/b", "/var/lib/postroad/restic"), Full, "the disk of /var/lib/postroad is full"),
+            (full.replace("/mnt/b", "/var/lib/postroad/restic"), Full, "the disk that holds /var/lib/postroad is full"),
             ("Fatal: config or key 6e7e is damaged: ciphertext verification failed".to_owned(), Other, "delete it"),
             (opening("client.GetObject: Bucket name cannot be shorter than 3 characters"), Other, "Bucket name"),
             (retry(lock, "client.PutObject: We encountered an internal error, please try again."), Other, "quota"),
@@ -430,6 +429,6 @@ Warning: at least one source file could not be read"#;
             format!("Fatal: hunter2-long https://a.invalid/b?sig=signed {} hunter2\x1b[2K", "word ".repeat(200));
         let reason = explained(Outcome::Exited(1), &errors).reason;
         assert!(["hunter2", "-long", "signed", "\x1b"].iter().all(|secret| !reason.contains(secret)), "{reason}");
-        assert!(reason.len() < DATA_REASON_BYTES_MAX && reason.ends_with("room and quota"), "{reason}");
+        assert!(reason.len() < DATA_REASON_BYTES_MAX && reason.ends_with("free space and quota"), "{reason}");
     }
 }

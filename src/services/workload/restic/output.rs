@@ -37,7 +37,7 @@ impl fmt::Display for Release {
 }
 
 pub(super) fn unreadable() -> BackupError {
-    failure(BackupCause::Other, "restic's answer cannot be read", "Install another release of restic on this host")
+    failure(BackupCause::Other, "could not parse restic's output", "Install a different version of restic on this host")
 }
 
 /// Formats a time in UTC for `--time`. restic preserves fractional seconds.
@@ -173,14 +173,14 @@ impl Listing {
     }
 
     pub(super) fn finish(self) -> Result<Contents, BackupError> {
-        let advice = "List the moments again, and choose another";
+        let advice = "Choose another restore point from the list";
         if self.is_unreadable || self.others.iter().any(|hash| self.links.contains(hash)) {
-            let what = "that backup has a list of files that Postroad cannot have written, so it is not restored";
+            let what = "that backup was not restored, because Postroad could not have written its file list";
             return Err(failure(BackupCause::Other, what, advice));
         }
         // Old versions print only a warning if they cannot find the snapshot.
         let Some(id) = self.id else {
-            return Err(failure(BackupCause::Absent, "the repository does not have that backup", advice));
+            return Err(failure(BackupCause::Absent, "that backup is not in the repository", advice));
         };
         Ok(Contents { id, bytes: self.bytes })
     }

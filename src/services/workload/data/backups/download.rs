@@ -68,7 +68,7 @@ fn read_manifest(top: &Path) -> Result<Manifest, BackupError> {
     let mut text = Vec::new();
     let read =
         open_file(top, manifest::FILE).and_then(|file| file.take(manifest::BYTES_MAX as u64).read_to_end(&mut text));
-    read.map_err(|_| damaged("has no manifest that can be read"))?;
+    read.map_err(|_| damaged("has no readable manifest"))?;
     Manifest::parse(&text)
 }
 
@@ -83,7 +83,7 @@ fn find_all_roots(top: &Path) -> Result<(Vec<DataRoot>, Vec<PathBuf>), BackupErr
     let mut places = layout::places(&roots).map_err(|_| damaged("lists a volume or directory with an invalid name"))?;
     places.stable_sort_by_key(PathBuf::clone);
     if roots.len() > ROOTS_MAX || places.windows(2).any(|pair| pair[1].starts_with(&pair[0])) {
-        return Err(damaged("lists volumes or directories that Postroad cannot have written"));
+        return Err(damaged("lists volumes or directories that Postroad could not have written"));
     }
     let paths = paths_of(top, &manifest, &roots, top)?;
     Ok((roots, paths))
@@ -104,7 +104,7 @@ fn paths_of(top: &Path, manifest: &Manifest, roots: &[DataRoot], nowhere: &Path)
             Some(path) => locate(top, path, &[Kind::Directory, Kind::File]),
             None => Some(nowhere.to_owned()),
         };
-        paths.push(path.ok_or_else(|| damaged(&format!("does not have {root} where its manifest says")))?);
+        paths.push(path.ok_or_else(|| damaged(&format!("does not contain {root} at the path in its manifest")))?);
     }
     Ok(paths)
 }
@@ -128,13 +128,13 @@ async fn choose_disk(restic: &Restic, contents: &Contents, scratch: &Scratch, di
         if stored_bytes > free || restic.restores_holes() {
             needed = stored_bytes;
         } else {
-            advice = "Free that space, or install restic 0.15 or later, which fills no holes in files";
+            advice = "Free that space, or install restic 0.15 or later, which restores sparse files";
         }
     }
     if needed > free {
         let place = if space.other > space.node { "the data" } else { "the node's data directory" };
         let what = format!(
-            "the download needs {} more on the disk of {place}, which has {} beside its reserve",
+            "the download needs {} more on the disk that holds {place}, which has {} free above its reserve",
             bytes(needed - free),
             bytes(free)
         );
@@ -151,8 +151,8 @@ async fn wait_until_full(scratch: &Scratch, contents: &Contents) -> BackupError 
         sleep(ROOM_INTERVAL).await;
         if room(scratch).await == Ok(0) {
             let size = bytes(contents.bytes);
-            let what = format!("the disk of {} filled up during a download of {size}", scratch.path.display());
-            return failure(BackupCause::Full, &what, "Free some space there");
+            let what = format!("the disk that holds {} filled up during a download of {size}", scratch.path.display());
+            return failure(BackupCause::Full, &what, "Free some space on that disk");
         }
     }
 }
@@ -227,11 +227,11 @@ impl SystemData {
             let Err(reason) = self.import_image(&image, &top).await else { continue };
             let image = printable(&image.reference).into_owned();
             if data.roots.is_empty() {
-                let what = format!("the image {image} could not be loaded: {reason}");
-                return Err(failure(BackupCause::Other, &what, "Mend that, or choose another backup"));
+                let what = format!("could not load the image {image}: {reason}");
+                return Err(failure(BackupCause::Other, &what, "Fix that error, or choose another backup"));
             }
             // The data is still worth restoring without the image.
-            tracing::warn!(workload = %data.workload, image, reason, "an image of a backup was not loaded");
+            tracing::warn!(workload = %data.workload, image, reason, "could not load an image from a backup");
         }
         if data.roots.is_empty() {
             self.check_own_images(&data).await?;
@@ -243,12 +243,14 @@ impl SystemData {
     /// images.
     async fn check_own_images(&self, data: &WantedData) -> Result<(), BackupError> {
         let Some(containers) = &data.program.containers else { return Ok(()) };
-        let engine_failure = |reason: String| failure(BackupCause::Other, &reason, "Check the host's engine");
+        let engine_failure = |reason: String| failure(BackupCause::Other, &reason, "Check the host's container engine");
         let engine = self.engine().map_err(|error| engine_failure(error.to_string()))?;
         for image in containers.images.values().filter(|image| image.upstream.is_none()) {
             if !engine.has_image(image).await.map_err(|error| engine_failure(error.message))? {
-                let what =
-                    format!("that backup lacks the version of {} that the workload runs", printable(&image.reference));
+                let what = format!(
+                    "that backup does not contain the version of {} that the workload runs",
+                    printable(&image.reference)
+                );
                 let advice = "Choose another backup, or deploy the image again with --build or --push";
                 return Err(failure(BackupCause::Other, &what, advice));
             }

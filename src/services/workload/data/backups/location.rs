@@ -12,8 +12,8 @@ use crate::workload::{
     restic::failure,
 };
 
-const CHOOSE_ANOTHER: &str = "Give postroad backups set another directory, such as a share below /mnt";
-const MOUNT: &str = "Mount the same directory there on every control node and every host, or use a bucket";
+const CHOOSE_ANOTHER: &str = "Run postroad backups set with another directory, such as a network share under /mnt";
+const MOUNT: &str = "Mount the same directory at that path on every control node and every host, or use a bucket";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Purpose {
@@ -33,20 +33,20 @@ fn unusable(directory: &str, error: &io::Error) -> BackupError {
     let what = format!("the node cannot use {directory}: {error}");
     match error.kind() {
         io::ErrorKind::NotFound | io::ErrorKind::NotADirectory => {
-            failure(BackupCause::Absent, &format!("this host has no directory {directory}"), MOUNT)
+            failure(BackupCause::Absent, &format!("the directory {directory} does not exist on this host"), MOUNT)
         }
         // On a node without workloads, the systemd unit makes everything except the data directory read-only.
         io::ErrorKind::ReadOnlyFilesystem => {
-            let advice = "Mount it writable, and if the node's unit has a sandbox, add it to ReadWritePaths= with \
-                          systemctl edit postroad and restart the node";
+            let advice = "Mount it read-write. If the node's unit is sandboxed, add the directory to \
+                          ReadWritePaths= with systemctl edit postroad, and restart the node";
             failure(BackupCause::Denied, &what, advice)
         }
         io::ErrorKind::PermissionDenied => failure(
             BackupCause::Denied,
             &what,
-            "Let the node's user read and write it. Nodes that run as different users need a bucket",
+            "Give the node's user read and write access. If the nodes run as different users, use a bucket",
         ),
-        _ => failure(BackupCause::Unreachable, &what, "Check its disk or its server, and this host's mount of it"),
+        _ => failure(BackupCause::Unreachable, &what, "Check its disk or file server, and the mount on this host"),
     }
 }
 
@@ -65,7 +65,7 @@ pub(super) fn check(repository: &Repository, node: &Path, purpose: Purpose) -> R
     // The repository itself may be a symbolic link.
     let own = fitness::resolve(Path::new(&path(repository))).map_err(failed)?;
     if fitness::is_system(&top) || fitness::is_system(&own) {
-        return refuse("belongs to the host's system");
+        return refuse("is a system directory");
     }
     if top.starts_with(node) || own.starts_with(node) || node.starts_with(&own) {
         return refuse(&format!("overlaps the node's data directory {}", node.display()));
@@ -74,7 +74,7 @@ pub(super) fn check(repository: &Repository, node: &Path, purpose: Purpose) -> R
     // directory that is local to this host.
     let cluster = format!("{}/config", location::repository(directory, None));
     if repository.workload.is_some() && !Path::new(&cluster).try_exists().map_err(failed)? {
-        let what = format!("{directory} on this host lacks the cluster's repository");
+        let what = format!("{directory} on this host does not contain the cluster's repository");
         return Err(failure(BackupCause::Absent, &what, MOUNT));
     }
     if purpose == Purpose::Write {
@@ -92,7 +92,7 @@ pub(super) fn check_apart(repository: &Repository, data: &[Found]) -> Result<(),
     let Some(found) = data.iter().find(|found| own.starts_with(&found.path) || found.path.starts_with(&own)) else {
         return Ok(());
     };
-    let what = format!("{directory} overlaps {}, which has the workload's data", found.root);
+    let what = format!("{directory} overlaps {}, which holds the workload's data", found.root);
     Err(failure(BackupCause::Other, &what, CHOOSE_ANOTHER))
 }
 

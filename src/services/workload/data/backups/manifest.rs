@@ -63,7 +63,7 @@ pub(super) fn image_file(image: &PinnedImage) -> Option<String> {
 }
 
 pub(super) fn damaged(why: &str) -> BackupError {
-    let advice = "Choose another backup, or get its files with restic restore";
+    let advice = "Choose another backup, or extract its files with restic restore";
     failure(BackupCause::Other, &format!("that backup {why}"), advice)
 }
 
@@ -95,10 +95,10 @@ impl Manifest {
     pub(super) fn parse(bytes: &[u8]) -> Result<Self, BackupError> {
         let json: Value = serde_json::from_slice(bytes).unwrap_or_default();
         if json["format"].as_u64().is_some_and(|format| format > FORMAT) {
-            let what = "a later release of Postroad has made that backup";
+            let what = "that backup was created by a newer release of Postroad";
             return Err(failure(BackupCause::Other, what, "Update this host, or choose another backup"));
         }
-        serde_json::from_value(json).map_err(|_| damaged("has no manifest that can be read"))
+        serde_json::from_value(json).map_err(|_| damaged("has no readable manifest"))
     }
 }
 
@@ -120,7 +120,7 @@ mod tests {
         let mut written = Manifest { images: manifest.images.clone(), stored_bytes: 9, ..Manifest::new() };
         written.add_root(&volume, "volumes/db");
         assert_eq!(written, manifest);
-        assert!(Manifest::parse(br#"{"format":2}"#).unwrap_err().reason.contains("later release"));
-        assert!(Manifest::parse(b"{").unwrap_err().reason.contains("no manifest"));
+        assert!(Manifest::parse(br#"{"format":2}"#).unwrap_err().reason.contains("newer release"));
+        assert!(Manifest::parse(b"{").unwrap_err().reason.contains("no readable manifest"));
     }
 }

@@ -80,7 +80,7 @@ impl SystemData {
     async fn paths_in_place(&self, data: &WantedData, all: Vec<Found>) -> Result<Vec<PathBuf>, Error> {
         refuse_unfit(&all)?;
         if self.user_for(&data.program).await?.is_some() {
-            return Err(Error::Unsound("workload.users keeps restic from reading the data in place".to_owned()));
+            return Err(Error::Unsound("workload.users prevents restic from reading the data in place".to_owned()));
         }
         Ok(all.into_iter().map(|found| found.path).collect())
     }
@@ -110,8 +110,8 @@ impl SystemData {
         for (root, path) in data.roots.iter().zip(&paths) {
             let is_reserved = path.strip_prefix("/").unwrap_or(path).starts_with(manifest::DIRECTORY);
             if is_reserved || path.to_str().is_none() {
-                let what = format!("a backup cannot have {root} at {}", path.display());
-                return Err(failure(BackupCause::Data, &what, "Keep the data at another path"));
+                let what = format!("cannot back up {root} at {}", path.display());
+                return Err(failure(BackupCause::Data, &what, "Move the data to another path"));
             }
             manifest.add_root(root, &path.to_string_lossy());
         }
@@ -176,7 +176,7 @@ impl SystemData {
             match self.export_image(image, scratch).await {
                 Ok(()) => manifest.images.push(image.clone()),
                 Err(error) => {
-                    let text = format!("the backup lacks the image {}: {error}", image.reference);
+                    let text = format!("the backup does not include the image {}: {error}", image.reference);
                     warning = Some(shortened(&text, DATA_REASON_BYTES_MAX - 1));
                 }
             }
@@ -193,7 +193,7 @@ impl SystemData {
         let created = path.clone();
         let file = on_disk(move || if scratch.room()? < size { Ok(None) } else { File::create(created).map(Some) });
         let file =
-            file.await?.ok_or_else(|| Error::NoRoom("the node's data directory has no room for it".to_owned()))?;
+            file.await?.ok_or_else(|| Error::NoRoom("not enough space in the node's data directory".to_owned()))?;
         if let Err(error) = engine.export_image(image, file).await {
             on_disk(move || fs::remove_file(path)).await?;
             return Err(Error::Failed(error.message));
