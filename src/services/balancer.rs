@@ -84,7 +84,7 @@ pub fn check(path: &Path, list: NodeSource) -> Result<Config, Failure> {
         let Err(error) = check_writable(place, is_directory) else { continue };
         let message = format!("could not use proxy.{key} {}: {error}", place.display());
         if error.kind() != io::ErrorKind::PermissionDenied {
-            return Err(Failure::failed("CONFIG_INVALID", message).hint(format!("Set another proxy.{key}")));
+            return Err(Failure::failed("CONFIG_INVALID", message).hint(format!("Set proxy.{key} to another path")));
         }
         config.warnings.push(message);
     }
@@ -162,7 +162,7 @@ fn open_store(path: &Path, config: &Config) -> Result<Option<(DataDirectory, Nod
     match opened {
         Ok(opened) => Ok(Some(opened)),
         Err(failure) if named.is_none() => {
-            tracing::warn!("a restart will forget the database epochs, set proxy.data: {failure}");
+            tracing::warn!("database epochs will be lost on restart unless you set proxy.data: {failure}");
             Ok(None)
         }
         Err(failure) => Err(failure),
@@ -187,8 +187,8 @@ async fn live(path: &Path, config: Config) -> Result<(), Failure> {
     let handover = SystemHandover::new(tokio::runtime::Handle::current());
     let started = balancer::start_after(options, &handover).await;
     let balancer = Arc::new(started.map_err(|error| {
-        Failure::failed("BALANCER_NOT_STARTED", format!("the balancer did not start: {error}"))
-            .hint("Free the address, or set another: proxy.rw, proxy.ro")
+        Failure::failed("BALANCER_NOT_STARTED", format!("the balancer failed to start: {error}"))
+            .hint("Free the address, or change proxy.rw or proxy.ro")
     })?);
     let ro = balancer.ro().map_or_else(|| "none".to_owned(), |ro| ro.to_string());
     tracing::info!(
@@ -204,7 +204,7 @@ async fn live(path: &Path, config: Config) -> Result<(), Failure> {
     let instruction = tokio::select! {
         biased;
         instruction = orders.next(&file) => Ok(instruction),
-        exit = balancer.ended() => Err(format!("the balancer's actors have stopped: {exit}")),
+        exit = balancer.ended() => Err(format!("the balancer stopped unexpectedly: {exit}")),
     };
     match instruction {
         Ok(Instruction::HandOver { .. }) => hand_over(&balancer, &handover).await,
@@ -216,7 +216,9 @@ async fn live(path: &Path, config: Config) -> Result<(), Failure> {
     tracing::info!("database balancer stopping");
     balancer.stop().await;
     serving.abort();
-    let failed = |message| Failure::failed("BALANCER_FAILED", message).hint("The log has the cause; start it again");
+    let failed = |message| {
+        Failure::failed("BALANCER_FAILED", message).hint("Check the log for the cause, then restart the balancer")
+    };
     instruction.map(drop).map_err(failed)
 }
 
@@ -224,7 +226,7 @@ async fn live(path: &Path, config: Config) -> Result<(), Failure> {
 async fn hand_over(balancer: &BalancerHandle, handover: &SystemHandover) {
     let Detached { kept, reset } = balancer.detach().await;
     if let Err(error) = balancer.deposit(handover).await {
-        tracing::error!(%error, "cannot leave the connections with the supervisor, so they are reset");
+        tracing::error!(%error, "resetting connections: could not hand them to the supervisor");
         worker::leave(0, kept + reset);
     }
     tracing::info!(kept, reset, "connections handed over");
@@ -251,12 +253,12 @@ impl Refresh for StartedFile<'_> {
     }
 
     fn apply(&self, config: Config) {
-        tracing::info!(nodes = config.nodes.len(), "list of nodes reloaded");
+        tracing::info!(nodes = config.nodes.len(), "node list reloaded");
         if self.probes.set_password(config.probe.password) {
-            tracing::info!("password of the monitoring account reloaded");
+            tracing::info!("monitoring password reloaded");
         }
         if let Err(error) = self.balancer.set_nodes(config.nodes) {
-            tracing::warn!(%error, "cannot apply the new list");
+            tracing::warn!(%error, "could not apply the new node list");
         }
     }
 }

@@ -117,7 +117,8 @@ pub fn load(path: &Path, list: NodeSource, password: Option<String>) -> Result<C
         |line: &str| line.trim_start().strip_prefix("password").is_some_and(|rest| rest.trim_start().starts_with('='));
     if open_to_others && text.lines().any(holds) {
         config.warnings.push(format!(
-            "{} holds a password and others can read it: chmod 600 {}, or set {PASSWORD_VARIABLE} instead",
+            "{} contains a password and is readable by other users: run chmod 600 {}, or set {PASSWORD_VARIABLE} \
+             instead",
             path.display(),
             quoted_path(path)
         ));
@@ -207,16 +208,16 @@ impl Reader<'_> {
         let at = self.text.find("[nodes]").filter(|_| list == NodeSource::Cluster).unwrap_or(end);
         let (message, reason) = match (list, count) {
             (NodeSource::Own, 0) => {
-                ("[nodes] is empty, and at least one node is required".to_owned(), "id = \"ADDRESS:PORT\"".to_owned())
+                ("[nodes] is empty, but at least one node is required".to_owned(), "id = \"ADDRESS:PORT\"".to_owned())
             }
             (NodeSource::Own | NodeSource::Either, 0..=NODES_MAX) | (NodeSource::Cluster, 0) => return None,
             (NodeSource::Own | NodeSource::Either, _) => (
-                format!("[nodes] names {count} nodes, at most {NODES_MAX}"),
-                "each node costs a probe and a connection".to_owned(),
+                format!("[nodes] lists {count} nodes, but the limit is {NODES_MAX}"),
+                "each node needs a probe and a connection".to_owned(),
             ),
             (NodeSource::Cluster, _) => (
-                "remove [nodes]: the cluster holds this balancer's list of database nodes".to_owned(),
-                "two lists could disagree; use postroad balancer add, postroad balancer set".to_owned(),
+                "remove [nodes]: the cluster manages this balancer's list of database nodes".to_owned(),
+                "two lists could conflict; use postroad balancer add or postroad balancer set".to_owned(),
             ),
         };
         Some(ConfigError::new(Location::in_file(self.path, self.text, &(at..at)), message, reason))
@@ -236,11 +237,11 @@ impl Reader<'_> {
         let required = [("proxy", "rw"), ("monitor", "user")];
         for (section, name) in required.into_iter().filter(|(section, name)| self.value(section, name).is_none()) {
             let why = SCHEMA.find(section, name).map_or("", |key| key.reason);
-            complaints.push(complaint(&format!("{section}.{name} is missing, and it is required"), why));
+            complaints.push(complaint(&format!("{section}.{name} is required"), why));
         }
         let custom = self.text("proxy", "engine").as_deref() == Some("custom");
         if custom && self.value("custom", "query").is_none() {
-            complaints.push(complaint("custom.query is missing, and the engine is custom", "it is the whole probe"));
+            complaints.push(complaint("custom.query is required for the custom engine", "this query is the probe"));
         }
         complaints
     }
@@ -283,7 +284,7 @@ impl Reader<'_> {
         };
         let unreadable = |error| {
             let message = format!("could not read monitor.{authorities} {}: {error}", ca.display());
-            Failure::failed("TLS_CA_UNREADABLE", message).hint("The file must hold certificates in PEM")
+            Failure::failed("TLS_CA_UNREADABLE", message).hint("The file must contain PEM certificates")
         };
         pem::read_certificates(&ca).map(|all| Tls::Required { ca: Some(all.into()) }).map_err(unreadable)
     }
@@ -327,7 +328,8 @@ impl Reader<'_> {
             Ok(text) => Ok(Password::Text(text)),
             Err(error) => {
                 let message = format!("could not read monitor.password_file {}: {error}", path.display());
-                Err(Failure::failed("PASSWORD_FILE_UNREADABLE", message).hint("The file must hold only the password"))
+                Err(Failure::failed("PASSWORD_FILE_UNREADABLE", message)
+                    .hint("The file must contain only the password"))
             }
         }
     }
@@ -341,15 +343,15 @@ impl Reader<'_> {
         let mut warnings = Vec::new();
         if by_default && !proxy_protocol {
             warnings.push(
-                "routing.proxy_protocol is false: the nodes see this balancer's address instead of the clients', also \
-                 where they choose accounts and block after failed logins"
+                "the nodes see this balancer's address instead of each client's, because routing.proxy_protocol is \
+                 false. They also use that address to select accounts and to block clients after failed logins"
                     .to_owned(),
             );
         }
         if engine == Engine::Mysql && self.flag("routing", "proxy_protocol").is_none() {
             warnings.push(
-                "Oracle's MySQL cannot read PROXY headers: set [routing] proxy_protocol = false, or true if the nodes are \
-                 Percona Server or behind a link that removes them"
+                "Oracle's MySQL does not support PROXY headers. Set [routing] proxy_protocol = false. Set it to true \
+                 only if the nodes run Percona Server, or are behind a link that removes the headers"
                     .to_owned(),
             );
         }

@@ -38,9 +38,11 @@ impl BalancerConfigs {
     /// balancers.
     pub fn load(files: &BTreeMap<Name, PathBuf>) -> Result<Self, Failure> {
         if files.len() > BALANCERS_PER_NODE_MAX {
-            let message =
-                format!("[balancers] names {}, and a node runs at most {BALANCERS_PER_NODE_MAX}", files.len());
-            return Err(Failure::failed("CONFIG_INVALID", message).hint("Assign some to another node"));
+            let message = format!(
+                "[balancers] lists {} balancers, but the limit per node is {BALANCERS_PER_NODE_MAX}",
+                files.len()
+            );
+            return Err(Failure::failed("CONFIG_INVALID", message).hint("Assign some of them to another node"));
         }
         let mut taken: BTreeMap<SocketAddr, String> = BTreeMap::new();
         let mut roles = BTreeMap::new();
@@ -54,8 +56,8 @@ impl BalancerConfigs {
                 if address.port() > 0
                     && let Some(other) = taken.insert(address, what.clone())
                 {
-                    let message = format!("{}: {what} is {address}, and so is {other}", path.display());
-                    return Err(Failure::failed("CONFIG_INVALID", message).hint("Give each its own address"));
+                    let message = format!("{}: {what} and {other} both use {address}", path.display());
+                    return Err(Failure::failed("CONFIG_INVALID", message).hint("Use a different address for each"));
                 }
             }
             if config.log_file.is_some() {
@@ -103,8 +105,8 @@ impl BalancerConfigs {
                         node.components().balancer.get(&name).ok_or_else(|| {
                             let message = format!("the balancer {name} is not assigned to {}", context.name);
                             Failure::refused("BALANCER_NOT_LISTED", message).hint(format!(
-                                "On a control node: postroad balancer set {name} --on {0}; if the cluster does not \
-                                 have it yet: postroad balancer add {name} --to ID=HOST:PORT --on {0}",
+                                "On a control node, run postroad balancer set {name} --on {0}. If the balancer does \
+                                 not exist yet, run: postroad balancer add {name} --to ID=HOST:PORT --on {0}",
                                 context.name
                             ))
                         })

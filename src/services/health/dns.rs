@@ -77,11 +77,14 @@ pub fn check(config: &config::Health) -> Result<Option<(SocketAddr, Zone)>, Fail
         }
     };
     let zone = Zone::new(name).ok_or_else(|| {
-        refused(format!("health.dns_zone is {name:?}, which is not a DNS name"), "Write it as fleet.example.com")
+        refused(
+            format!("health.dns_zone is {name:?}, which is not a valid DNS name"),
+            "Use a name such as fleet.example.com",
+        )
     })?;
     let zone = zone.served_by(config.dns_name_servers.as_deref().unwrap_or_default()).map_err(|why| {
-        let hint = "Use the names that the parent DNS zone delegates to, as ns1.example.com, ns2.example.com";
-        refused(format!("health.dns_name_servers cannot be used: {why}"), hint)
+        let hint = "Use the names that the parent DNS zone delegates to, such as ns1.example.com, ns2.example.com";
+        refused(format!("health.dns_name_servers is invalid: {why}"), hint)
     })?;
     Ok(Some((listen, zone)))
 }
@@ -94,11 +97,11 @@ pub async fn serve(config: &config::Health, health: &Arc<Health>) -> Result<Opti
     let Some((listen, zone)) = check(config)? else { return Ok(None) };
     match DnsServer::of_node(listen, zone, Arc::clone(health)).await {
         Ok(server) => {
-            tracing::info!(address = %server.address, zone = config.dns_zone, "answering DNS queries for the routes");
+            tracing::info!(address = %server.address, zone = config.dns_zone, "serving DNS for routes");
             Ok(Some(server))
         }
         Err(error) => {
-            tracing::warn!(%listen, %error, "cannot answer DNS queries: health.dns_listen is in use or not permitted");
+            tracing::warn!(%listen, %error, "not serving DNS: health.dns_listen is in use, or permission was denied");
             Ok(None)
         }
     }
@@ -113,12 +116,12 @@ impl DnsServer {
         zone: &str,
         routes: impl Fn() -> Routes + Send + 'static,
     ) -> io::Result<Self> {
-        let zone = Zone::new(zone).ok_or_else(|| io::Error::other(format!("{zone} is not a DNS name")))?;
+        let zone = Zone::new(zone).ok_or_else(|| io::Error::other(format!("{zone} is not a valid DNS name")))?;
         let sockets = Sockets::bind(listen).await?;
         let routes = Mutex::new(routes);
         let routes: Source = Arc::new(move || (lock(&routes)().into_iter().collect_map(), NameLists::new()));
         let context = RuntimeContext::new(Arc::new(BootClock::start()?), Arc::new(SystemEntropy), "dns");
-        let failed = |reason| tracing::error!(reason, "the DNS responder's supervisor gave up");
+        let failed = |reason| tracing::error!(reason, "the DNS server stopped after repeated failures");
         let tree = ActorTree::start(context, "root", |_| Vec::new(), failed).await.map_err(io::Error::other)?;
         let supervisor = tree.supervisor().clone();
         let responder = actor::start(&supervisor, Arc::clone(&sockets), zone, Arc::clone(&routes))?;

@@ -64,7 +64,7 @@ impl Unserved {
     }
 
     pub(super) fn timeout() -> Self {
-        Self::new(error::TIMEOUT, "the media relay has not answered in time")
+        Self::new(error::TIMEOUT, "the media relay timed out")
     }
 
     pub(super) fn message(&self) -> Message {
@@ -114,8 +114,8 @@ impl Backend {
         let Self { relay, peer, .. } = self;
         let is_unauthorized = peer.session.close_code() == Some(close::UNAUTHORIZED);
         let reason = match peer.session.connection.close_reason() {
-            Some(why) => format!("the session with media relay {relay} has ended: {why}"),
-            None => format!("media relay {relay} has dropped the request"),
+            Some(why) => format!("the session with media relay {relay} ended: {why}"),
+            None => format!("media relay {relay} dropped the request"),
         };
         Unserved::new(if is_unauthorized { error::UNAUTHORIZED } else { error::INTERNAL_ERROR }, reason)
     }
@@ -193,7 +193,8 @@ impl Client {
         if let Some(open) = open.as_ref().filter(|open| !open.is_ending(&routing)) {
             return Ok(open.clone());
         }
-        let server = routing.table().and_then(|table| table.relays.get(relay)).ok_or("it has left the table")?;
+        let server =
+            routing.table().and_then(|table| table.relays.get(relay)).ok_or("it was removed from the media table")?;
         self.proxy.spend(&slot.dials, DIALS_PER_CLIENT_MAX).await;
         let reached = self.proxy.addresses.get(&server.address);
         // A publisher does not wait behind its viewers.
@@ -208,7 +209,7 @@ impl Client {
         };
         let peer = Peer::new(Box::pin(self.proxy.dialer.dial(dial)).await?);
         let backend = Backend { relay: relay.clone(), server: Arc::new(server.clone()), peer };
-        self.opened.send(backend.clone()).await.map_err(|_| "the client has gone")?;
+        self.opened.send(backend.clone()).await.map_err(|_| "the client disconnected")?;
         Ok(open.insert(backend).clone())
     }
 
@@ -241,7 +242,7 @@ impl Client {
     pub(super) async fn ask(&self, relay: &Name, passed: &Passed) -> Result<Answered, Unserved> {
         let asked = async {
             let unreached =
-                |why| Unserved::new(error::INTERNAL_ERROR, format!("media relay {relay} cannot be reached: {why}"));
+                |why| Unserved::new(error::INTERNAL_ERROR, format!("media relay {relay} is unreachable: {why}"));
             let backend = self.backend(relay, passed).await.map_err(unreached)?;
             let (exchange, answer) = Exchange::ask(passed, &backend.peer, None).await.map_err(|_| backend.failure())?;
             if answer.error_code() == Some(error::GOING_AWAY) {

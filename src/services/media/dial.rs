@@ -84,7 +84,7 @@ impl Dialer {
             let endpoint = self.endpoint_for(address).map_err(|error| dial::plain(&error))?;
             let connecting = endpoint.connect_with(config.clone(), address, name).map_err(|error| error.to_string())?;
             let unspoken =
-                || format!("it does not speak draft {draft} over raw QUIC, which the table's drafts require");
+                || format!("it does not support draft {draft} over raw QUIC, which the media table requires");
             connecting.await.map_err(|error| match (tls.refusal(), &relay.fingerprint) {
                 (Some(why), None) => {
                     format!("{why}; a media relay with a self-signed certificate needs a fingerprint in the table")
@@ -98,7 +98,7 @@ impl Dialer {
         let opened =
             tokio::time::timeout(DIAL_TIMEOUT, Session::open(connection, draft, &wanted.setup.message(&authority)))
                 .await;
-        opened.ok().and_then(Result::ok).ok_or_else(|| "it takes no session".to_owned())
+        opened.ok().and_then(Result::ok).ok_or_else(|| "it did not accept a session".to_owned())
     }
 
     fn endpoint_for(&self, address: SocketAddr) -> io::Result<Endpoint> {

@@ -229,12 +229,10 @@ impl Drop for Exchange {
 /// Forwards a FETCH to the peer that serves the subscription it joins.
 pub(super) async fn pass_joining(passed: &Passed, subscription: u64, origin: &mut RequestStream) {
     let Some(joined) = passed.origin.subscriptions.wait_for(&subscription).await else {
-        return origin
-            .end_with(&Message::error(error::INVALID_JOINING_REQUEST_ID, None, "there is no such subscription"))
-            .await;
+        return origin.end_with(&Message::error(error::INVALID_JOINING_REQUEST_ID, None, "no such subscription")).await;
     };
     match timeout(ANSWER_TIMEOUT, Exchange::ask(passed, &joined.0, Some(joined.1))).await {
         Ok(Ok((exchange, answer))) => exchange.pass(answer, origin).await,
-        _ => origin.end_with(&Message::error(error::TIMEOUT, None, "the subscription's source has not answered")).await,
+        _ => origin.end_with(&Message::error(error::TIMEOUT, None, "the subscription's source did not respond")).await,
     }
 }

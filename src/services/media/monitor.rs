@@ -117,7 +117,7 @@ impl Monitor {
             }
             dialled.await
         };
-        sessions?.pop().ok_or_else(|| "the table has no drafts".to_owned())
+        sessions?.pop().ok_or_else(|| "the media table lists no drafts".to_owned())
     }
 
     async fn hold(&mut self, session: Arc<Session>) {
@@ -155,7 +155,7 @@ impl Monitor {
             } else if let Some(go_away) = peer.go_away.get() {
                 self.observe(Observation::GoAway(go_away.server()));
             } else if !peer.setup.initialized() && began.elapsed() >= DIAL_TIMEOUT {
-                self.observe(Observation::Lost("it accepts connections and sends no SETUP".to_owned()));
+                self.observe(Observation::Lost("it accepts connections but does not send SETUP".to_owned()));
             } else if !matches!(self.last, Some(Observation::GoAway(_))) || began.elapsed() >= FRESH_SESSION {
                 self.observe(Observation::Answers);
             }

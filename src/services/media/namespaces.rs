@@ -135,7 +135,7 @@ impl Merger<'_> {
         if message?.is_none_or(|message| message.kind != kind::REQUEST_UPDATE) {
             return Ok(());
         }
-        let reason = "the balancer does not update a request for a namespace: make a new one";
+        let reason = "the balancer does not support updating a namespace request: send a new request";
         self.stream.sender.send(&Message::error(error::NOT_SUPPORTED, None, reason)).await
     }
 
@@ -301,7 +301,7 @@ impl Names {
         }
         if self.bytes >= NAMES_BYTES_MAX {
             static WARNED: Once = Once::new();
-            WARNED.call_once(|| tracing::warn!(%relay, "a client asks for more namespaces than it can be told of"));
+            WARNED.call_once(|| tracing::warn!(%relay, "a client's namespace list exceeds the size limit"));
             return false;
         }
         self.bytes += Self::size(suffix);

@@ -93,7 +93,7 @@ impl Peer {
                     open.join_next().await;
                 }
             }
-            self.session.close(close::NO_ERROR, "this session has reached its limit of requests: open another");
+            self.session.close(close::NO_ERROR, "this session has reached its request limit: open a new session");
             while open.join_next().await.is_some() {}
         };
         tokio::join!(requests, self.accept_streams(traffic), self.forward_datagrams(traffic));
@@ -103,7 +103,7 @@ impl Peer {
         let message = timeout(SETUP_TIMEOUT, stream.receiver.message()).await.ok()?.ok()??;
         let request = Request::read(&message, self.session.draft);
         if request.is_none() {
-            let reason = format!("message {:#x} is not a valid request of draft {}", message.kind, self.session.draft);
+            let reason = format!("message {:#x} is not a valid request in draft {}", message.kind, self.session.draft);
             self.session.close(close::PROTOCOL_VIOLATION, &reason);
         }
         request
@@ -142,7 +142,7 @@ impl Peer {
             None => setup,
         });
         if setup.is_none_or(|setup| self.setup.set(setup).is_err()) {
-            return self.session.close(close::PROTOCOL_VIOLATION, "SETUP is malformed, or came twice");
+            return self.session.close(close::PROTOCOL_VIOLATION, "malformed or duplicate SETUP");
         }
         while let Ok(Some(message)) = stream.message().await {
             if message.kind == kind::GOAWAY {

@@ -38,7 +38,7 @@ pub(super) async fn serve(client: Arc<Client>, backend: Backend, request: Reques
 /// Responds to a relay's request that is not forwarded to any client.
 pub(super) async fn decline(request: Request, mut stream: RequestStream) {
     if request.kind != kind::SUBSCRIBE_NAMESPACE {
-        stream.end_with(&Message::error(error::UNINTERESTED, None, "the balancer asks for what it needs")).await;
+        stream.end_with(&Message::error(error::UNINTERESTED, None, "the balancer subscribes on demand")).await;
     } else if stream.sender.send(&Message::ok()).await.is_ok() {
         // Accept and stay silent. A rejection would tell the relay that this session never announces anything.
         stream.cancelled().await;

@@ -51,7 +51,7 @@ pub(super) async fn serve(proxy: Arc<Proxy>, session: Arc<Session>) {
     };
     let closed = async {
         if timeout(SETUP_TIMEOUT, client.peer.setup.wait()).await.is_err() {
-            session.close(close::PROTOCOL_VIOLATION, "no SETUP has come");
+            session.close(close::PROTOCOL_VIOLATION, "timed out waiting for SETUP");
         }
         session.connection.closed().await;
     };
@@ -89,7 +89,7 @@ async fn send_away_at_reload(client: &Client) {
         session.connection.closed().await;
     };
     let _ = timeout(RELOAD_GOAWAY_TIMEOUT, told).await;
-    session.close(close::GOAWAY_TIMEOUT, "the balancer reloads: connect again");
+    session.close(close::GOAWAY_TIMEOUT, "the balancer is reloading: reconnect");
 }
 
 /// Closes a session on drop, even if the tasks of its streams still hold references to it.
@@ -150,7 +150,7 @@ async fn dispatch(client: &Arc<Client>, passed: Passed, stream: &mut RequestStre
     let goes_everywhere = is_split && matches!(request.kind, kind::SUBSCRIBE_NAMESPACE | kind::PUBLISH_NAMESPACE);
     let room = goes_everywhere.then(|| client.split_requests.try_acquire()).transpose();
     let _room =
-        room.map_err(|_| Unserved::new(error::EXCESSIVE_LOAD, "too many prefixes that are on several media relays"))?;
+        room.map_err(|_| Unserved::new(error::EXCESSIVE_LOAD, "too many prefixes that span multiple media relays"))?;
     match request.kind {
         kind::FETCH if let Some(subscription) = request.joins() => {
             exchange::pass_joining(&passed, subscription, stream).await;
@@ -163,7 +163,7 @@ async fn dispatch(client: &Arc<Client>, passed: Passed, stream: &mut RequestStre
         kind::SUBSCRIBE_TRACKS if is_split => {
             return Err(Unserved::new(
                 error::NOT_SUPPORTED,
-                "this prefix is on several media relays: use SUBSCRIBE_NAMESPACE",
+                "this prefix spans multiple media relays: use SUBSCRIBE_NAMESPACE",
             ));
         }
         _ if let Some(table) = routing.table()

@@ -86,8 +86,8 @@ impl MediaServer {
         let endpoint = endpoint.map_err(failed)?;
         let file = SessionFile::create(sessions, &left).inspect_err(|error| {
             let file = sessions.display();
-            tracing::warn!(%file, %error, "sessions cannot be recorded, so after a crash clients wait for their own \
-                                           timeouts");
+            tracing::warn!(%file, %error, "could not record sessions; after a crash, clients will wait for their own \
+                timeouts");
         });
         balancer.set_listening(Ok(()));
         let proxy = Proxy::new(balancer);
@@ -122,7 +122,7 @@ impl MediaServer {
 
     /// Closes all sessions, so that clients try another balancer immediately.
     pub async fn stop(mut self) {
-        const REASON: &str = "the balancer stops";
+        const REASON: &str = "the balancer is shutting down";
         self.tasks.shutdown().await;
         self.endpoint.close(close::NO_ERROR.into(), REASON.as_bytes());
         self.listener.proxy.dialer.close(REASON);
@@ -192,6 +192,9 @@ impl Listener {
         let connected = async { connecting?.await };
         let connection = connected.await.map_err(|error| error.to_string())?;
         let session = Session::accept(connection, &drafts).await;
-        Ok((session.map_err(|_| format!("it has begun no session in the drafts {drafts:?}"))?, token))
+        Ok((
+            session.map_err(|_| format!("the client did not start a session with any of the drafts {drafts:?}"))?,
+            token,
+        ))
     }
 }

@@ -64,13 +64,13 @@ async fn serve(Options { table: file, listen, certificate, admin }: Options) -> 
     let clock: Arc<dyn Clock> = Arc::new(BootClock::start().map_err(no_clock)?);
     let started = MediaHandle::start_alone(Arc::clone(&clock), Arc::new(SystemEntropy)).await;
     let (handle, mut actors) = started
-        .map_err(|error| Failure::failed("BALANCER_NOT_STARTED", format!("the balancer did not start: {error}")))?;
+        .map_err(|error| Failure::failed("BALANCER_NOT_STARTED", format!("the balancer failed to start: {error}")))?;
     let balancer = Arc::new(Standalone { handle: Arc::clone(&handle), file, refused: Mutex::default() });
     balancer.load(table);
     let _ = timeout(FIRST_TABLE_TIMEOUT, first_table(&handle)).await;
 
     let server = MediaServer::start(handle, listen, certificate, &sessions, &clock)
-        .map_err(|failure| failure.hint("Free the address, or give another with --listen"))?;
+        .map_err(|failure| failure.hint("Free the address, or choose another with --listen"))?;
     let admin = match admin {
         Some(address) => Arc::clone(&balancer).serve_admin(address).await?.to_string(),
         None => "none".to_owned(),
@@ -103,7 +103,8 @@ async fn first_table(balancer: &MediaHandle) {
 
 /// Loads and watches the certificate. The error hint refers to flags, because there are no configuration keys here.
 fn follow(files: CertificateFiles) -> Result<Arc<ServerCertificate>, Failure> {
-    const HINT: &str = "--certificate and --key are PEM files: the chain, leaf first, and its key";
+    const HINT: &str =
+        "--certificate must be a PEM certificate chain, leaf first, and --key must be its PEM private key";
     let unusable = files.unusable;
     ServerCertificate::follow(files)
         .map_err(|failure| if failure.code == unusable { failure.hint(HINT) } else { failure })
@@ -135,7 +136,7 @@ impl Standalone {
         let loaded = table::load(&self.file).map(|table| self.load(table));
         match &loaded {
             Ok(()) => tracing::info!("media table reloaded"),
-            Err(failure) => tracing::warn!("media table not reloaded, the last good one stays in use: {failure}"),
+            Err(failure) => tracing::warn!("media table reload failed, keeping the previous table: {failure}"),
         }
         *lock(&self.refused) = loaded.err().and_then(|failure| failure.message.lines().next().map(str::to_owned));
     }

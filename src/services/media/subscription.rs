@@ -239,7 +239,7 @@ impl<'a> Search<'a> {
             self.client.proxy.ask(|routing, now| routing.place_open(now, &self.passed.request.namespace, relay));
         let known = placed.err().map(Unserved::from).or_else(|| self.failure.clone());
         known.unwrap_or_else(|| {
-            Unserved::new(error::INTERNAL_ERROR, format!("media relay {relay} has dropped the subscription"))
+            Unserved::new(error::INTERNAL_ERROR, format!("media relay {relay} dropped the subscription"))
         })
     }
 
@@ -305,7 +305,7 @@ impl<'a> Search<'a> {
             let why = answered.answer.reason();
             Err(Unserved::new(
                 error::INTERNAL_ERROR,
-                format!("its media relay has gone, and media relay {to} refuses: {why}"),
+                format!("the media relay was lost, and media relay {to} rejected the subscription: {why}"),
             ))
         });
         Attempt { relay, answer }

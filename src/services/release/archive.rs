@@ -43,7 +43,7 @@ pub(super) enum UnpackError {
 
 impl From<io::Error> for UnpackError {
     fn from(error: io::Error) -> Self {
-        Self::Damaged(damaged(&format!("it is cut off, or is not a .tar.gz file ({error})")))
+        Self::Damaged(damaged(&format!("it is truncated, or is not a .tar.gz file ({error})")))
     }
 }
 
@@ -112,27 +112,27 @@ pub(super) fn unpack(mut file: &File, bytes_max: u64, output: &mut dyn Write) ->
         let Some(name) = [PROGRAM, DESCRIPTION].into_iter().find(|name| is_member(&path, name)) else { continue };
         let is_second = if name == PROGRAM { program.is_some() } else { text.is_some() };
         if is_second || !member.header().entry_type().is_file() {
-            return Err(refuse(&format!("{name} is not a regular file, or is there twice")));
+            return Err(refuse(&format!("{name} is not a regular file, or appears twice")));
         }
         if name == DESCRIPTION {
             member.take(DESCRIPTION_BYTES_MAX).read_to_end(text.insert(Vec::new()))?;
         } else if member.size() > bytes_max {
-            return Err(refuse(&format!("its program has more than {bytes_max} bytes")));
+            return Err(refuse(&format!("the binary is larger than {bytes_max} bytes")));
         } else {
             program = Some(copy(member, output)?);
         }
     }
     // Read to the end, because the gzip checksum comes after the tar data.
     io::copy(&mut members.into_inner().input, &mut io::sink())?;
-    let program = program.ok_or_else(|| refuse(&format!("it has no {PROGRAM}")))?;
-    let text = text.ok_or_else(|| refuse(&format!("it has no {DESCRIPTION}")))?;
+    let program = program.ok_or_else(|| refuse(&format!("{PROGRAM} is missing")))?;
+    let text = text.ok_or_else(|| refuse(&format!("{DESCRIPTION} is missing")))?;
     let description: Description =
         serde_json::from_slice(&text).map_err(|_| refuse(&format!("{DESCRIPTION} is malformed")))?;
     if let Some(defect) = description.defect() {
         return Err(refuse(&defect));
     }
     if program != (description.program_sha256, description.program_bytes) {
-        return Err(refuse(&format!("{PROGRAM} is not the program that {DESCRIPTION} describes")));
+        return Err(refuse(&format!("{PROGRAM} does not match {DESCRIPTION}")));
     }
     Ok(description)
 }

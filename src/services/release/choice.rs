@@ -57,15 +57,15 @@ impl Ending {
             Self::Healthy => Outcome::Done,
             Self::Deferred(why) => Outcome::Failed(record::deferred(&why)),
             Self::Failed(why) => {
-                let message = format!("the release did not start, so the node has kept its program: {why}");
-                let hint = "The node's log has the details. Remove the cause, and then: postroad update retry";
+                let message = format!("the node kept its current binary, because the release failed to start: {why}");
+                let hint = "Check the node's log and fix the cause, then run: postroad update retry";
                 Outcome::Failed(Refusal::new(code::RELEASE_NOT_STARTING, message, hint))
             }
         }
     }
 }
 
-const HOST_PROGRAM: &str = "it is the host's own program";
+const HOST_PROGRAM: &str = "it is the host's own binary";
 
 /// Selects the binary when the supervisor starts. `host_program` is the path that the supervisor was started with.
 ///
@@ -79,7 +79,7 @@ pub fn for_start(data: &Path, host_program: &Path) -> Choice {
             record.is_overridden = choice.overrides;
         });
         if let Err(error) = noted {
-            tracing::error!(%error, directory = %directory.0.display(), "cannot record which program runs");
+            tracing::error!(%error, directory = %directory.0.display(), "could not record which binary is running");
         }
     }
     choice
@@ -96,7 +96,7 @@ pub fn for_reload(data: &Path, host_program: &Path) -> Choice {
         }
     });
     if let Err(error) = begun {
-        tracing::error!(%error, directory = %directory.0.display(), "cannot record that an update has begun");
+        tracing::error!(%error, directory = %directory.0.display(), "could not record the start of an update");
         return usual;
     }
     let (program, reason) = match pending.to.archive {
@@ -145,7 +145,7 @@ fn record_outcome(record: &mut Record, choice: &Choice, outcome: Outcome) {
 }
 
 fn installed_by_update(program: &Program) -> String {
-    format!("an update has installed release {}", program.version)
+    format!("an update installed release {}", program.version)
 }
 
 /// Chooses between the installed release and the host's own binary, ignoring any pending update.
@@ -172,14 +172,14 @@ fn choose_without_update(directory: &Directory, host_program: &Path) -> Choice {
         let objection =
             if choice.before.is_overridden { None } else { objection_to_host_program(host_program, version) };
         let Some(objection) = objection else {
-            let reason = format!("the host's own program has changed since an update installed release {version}");
+            let reason = format!("the host's own binary has changed since an update installed release {version}");
             return Choice { reason, overrides: true, ..choice };
         };
         reason = format!("{reason}, and {} {objection}", host_program.display());
     }
     if program::prepared(directory, id).is_none() {
         let reason = format!(
-            "the program of release {version}, which an update installed, is missing, damaged or not executable"
+            "the binary of release {version}, which an update installed, is missing, corrupt or not executable"
         );
         return Choice { reason, overrides: true, ..choice };
     }
@@ -195,7 +195,7 @@ fn objection_to_host_program(host_program: &Path, installed: &str) -> Option<Str
     match program::version_of(host_program) {
         Some(own) if ReleaseVersion::parse(&own) >= ReleaseVersion::parse(installed) => None,
         Some(own) => Some(format!("is the older release {own}")),
-        None => Some("does not tell its version".to_owned()),
+        None => Some("does not report its version".to_owned()),
     }
 }
 

@@ -60,7 +60,10 @@ impl Directory {
         }
         let free = format::bytes(free);
         let needed = format::bytes(needed);
-        Err(no_space(format!("the disk of {} has {free} free, and the release needs {needed}", self.0.display())))
+        Err(no_space(format!(
+            "the disk that holds {} has {free} free, but the release needs {needed}",
+            self.0.display()
+        )))
     }
 
     pub(super) fn failed(&self, error: &io::Error) -> Refusal {
@@ -71,7 +74,7 @@ impl Directory {
         Refusal::new(
             code::STORE_DISK_FAILED,
             message,
-            "Check that the disk is mounted, and that the node may write there",
+            "Check that the disk is mounted and that the node can write to it",
         )
     }
 }

@@ -74,30 +74,30 @@ pub(super) fn unpack(directory: &Directory, archive: &Archive, file: &File) -> R
 
 /// Returns the error for a signed description that differs from the description in the install request.
 pub(super) fn other_release() -> Refusal {
-    damaged("it holds another release than the update names")
+    damaged("it contains a different release than the update specifies")
 }
 
 /// Checks that the binary runs on this host and reports the expected version.
 pub(super) async fn try_out(program: &Path, version: &str) -> Result<(), Refusal> {
     const TRY_BY_HAND: &str = "Unpack the archive on that host, and run bin/postroad --version";
     let (why, hint) = match tokio::time::timeout(PROGRAM_TRIAL_TIMEOUT, ask_version(program)).await {
-        Err(_) => (format!("it has not ended after {} s", PROGRAM_TRIAL_TIMEOUT.as_secs()), TRY_BY_HAND),
+        Err(_) => (format!("it did not exit within {} s", PROGRAM_TRIAL_TIMEOUT.as_secs()), TRY_BY_HAND),
         Ok(Err(error)) if error.kind() == ErrorKind::PermissionDenied => {
-            (error.to_string(), "Mount the data directory without noexec, or upgrade that node by its package")
+            (error.to_string(), "Mount the data directory without noexec, or upgrade that node with its package")
         }
         Ok(Err(error)) => (error.to_string(), TRY_BY_HAND),
         Ok(Ok(Output { status, stdout, stderr })) => {
             let text = |bytes: &[u8]| cleaned(String::from_utf8_lossy(bytes).trim(), OUTPUT_CHARS_MAX);
             if !status.success() {
-                (format!("it ended with {status} and printed \"{}\"", text(&stderr)), TRY_BY_HAND)
+                (format!("it failed with {status} and printed \"{}\"", text(&stderr)), TRY_BY_HAND)
             } else if text(&stdout) == format!("postroad {version}") {
                 return Ok(());
             } else {
-                (format!("it calls itself \"{}\"", text(&stdout)), TRY_BY_HAND)
+                (format!("it reported its version as \"{}\"", text(&stdout)), TRY_BY_HAND)
             }
         }
     };
-    Err(Refusal::new(code::RELEASE_NOT_STARTING, format!("the program of {version} failed its trial run: {why}"), hint))
+    Err(Refusal::new(code::RELEASE_NOT_STARTING, format!("the {version} binary failed its test run: {why}"), hint))
 }
 
 async fn ask_version(program: &Path) -> io::Result<Output> {

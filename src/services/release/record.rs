@@ -135,6 +135,6 @@ impl Record {
 }
 
 pub(super) fn deferred(why: &str) -> Refusal {
-    let message = format!("the node has kept its program: {why}");
+    let message = format!("the node kept its current binary: {why}");
     Refusal::new(code::RELEASE_DEFERRED, message, "Try again: postroad update retry")
 }

@@ -44,7 +44,7 @@ impl Signature {
         let parsed = of_comment
             .filter(|signature| signature.len() == SIGNATURE_BYTES)
             .and_then(|_| SignatureBox::from_string(text).ok());
-        let parsed = parsed.ok_or_else(|| invalid("the signature is cut off, or is not in minisign's format"))?;
+        let parsed = parsed.ok_or_else(|| invalid("the signature is truncated, or is not in minisign format"))?;
         Ok(Self { parsed, has_padded_comment: text.lines().nth(2).is_some_and(|line| line.ends_with([' ', '\t'])) })
     }
 
@@ -63,7 +63,7 @@ impl TrustedKeys {
     pub fn parse(texts: &[String]) -> Result<Self, Refusal> {
         let malformed = |_| {
             let hint = "Use the second line of the .pub file, which begins with RW";
-            Refusal::new(code::RELEASE_KEY_UNKNOWN, "a public key is not in minisign's format", hint)
+            Refusal::new(code::RELEASE_KEY_UNKNOWN, "a public key is not in minisign format", hint)
         };
         texts.iter().map(|text| PublicKey::from_base64(text).map_err(malformed)).collect::<Result<_, _>>().map(Self)
     }
@@ -87,7 +87,7 @@ impl TrustedKeys {
         self.check_id(&signature.key())?;
         let is_small = file.metadata().is_ok_and(|found| found.len() <= LEGACY_BYTES_MAX);
         if !is_small && !signature.parsed.is_prehashed() {
-            return Err(invalid("the archive is too large for a signature of minisign's legacy format"));
+            return Err(invalid("the archive is too large for a legacy minisign signature"));
         }
         let has_signed = |key: &PublicKey| {
             key.keynum() == signature.parsed.keynum()
@@ -98,7 +98,7 @@ impl TrustedKeys {
             return Ok(());
         }
         let padded =
-            if signature.has_padded_comment { ", perhaps because its trusted comment ends in a space" } else { "" };
+            if signature.has_padded_comment { ", possibly because its trusted comment ends in a space" } else { "" };
         Err(invalid(&format!("the signature by key {} does not match the archive{padded}", signature.key())))
     }
 }
@@ -142,7 +142,7 @@ impl Signer {
         // The library's own parser is not used, because it requires a checksum that `minisign -G -W` leaves empty.
         let bytes = text.lines().nth(1).and_then(|line| BASE64.decode(line.trim().as_bytes()).ok());
         let key = bytes.filter(|bytes| bytes.starts_with(b"Ed")).and_then(|bytes| SecretKey::from_bytes(&bytes).ok());
-        key.map(Self).ok_or_else(|| "it is not a secret key in minisign's format".to_owned())
+        key.map(Self).ok_or_else(|| "it is not a minisign secret key".to_owned())
     }
 
     pub fn is_locked(&self) -> bool {
@@ -152,7 +152,7 @@ impl Signer {
     /// # Errors Fails if the passphrase is wrong.
     pub fn unlock(self, passphrase: String) -> Result<Self, String> {
         let key = self.0.to_box(None).and_then(|locked| SecretKeyBox::into_secret_key(locked, Some(passphrase)));
-        key.map(Self).map_err(|_| "the passphrase is wrong, or the key is damaged".to_owned())
+        key.map(Self).map_err(|_| "the passphrase is wrong, or the key is corrupt".to_owned())
     }
 
     /// Signs `file`, and returns the content of its `.minisig` file. The signature also covers `comment`.

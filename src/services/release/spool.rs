@@ -50,7 +50,7 @@ pub(super) fn append(
     bytes: &[u8],
 ) -> Result<Held, Refusal> {
     if !(1..=ARCHIVE_BYTES_MAX).contains(&total) {
-        return Err(damaged(&format!("it is empty or has more than {} MiB", ARCHIVE_BYTES_MAX >> 20)));
+        return Err(damaged(&format!("it is empty or larger than {} MiB", ARCHIVE_BYTES_MAX >> 20)));
     }
     let before = held(directory, id);
     if before.is_whole || before.bytes != offset {
@@ -79,7 +79,7 @@ fn write(directory: &Directory, id: Digest, total: u64, bytes: &[u8]) -> Result<
         return Ok(Held { bytes: size, is_whole: false });
     }
     if file.rewind().and_then(|()| archive::digest(&file)).map_err(failed)? != (id, total) {
-        return Err(damaged("the bytes that have arrived do not have its hash"));
+        return Err(damaged("the received data does not match its hash"));
     }
     let whole = directory.path(id, WHOLE);
     file.sync_all()

@@ -66,7 +66,7 @@ impl SystemReleases {
         if Record::read(&directory).is_ok_and(|record| record.pending.is_some_and(|pending| !pending.is_begun)) {
             let refusal = record::deferred("it restarted before the handover began");
             if let Err(error) = Record::change(&directory, |record| record.fail(refusal)) {
-                tracing::error!(%error, "cannot record that an update was interrupted");
+                tracing::error!(%error, "could not record that an update was interrupted");
             }
         }
         let version = version.to_owned();
@@ -168,8 +168,8 @@ impl Shared {
         let version = &archive.description.version;
         let architecture = &archive.description.architecture;
         if architecture != ARCH {
-            let message = format!("the archive is for {architecture}, and this node runs on {ARCH}");
-            let hint = "Name an archive for each architecture of the fleet: postroad update start ARCHIVE...";
+            let message = format!("the archive is for {architecture}, but this node runs on {ARCH}");
+            let hint = "Pass an archive for each architecture in the fleet: postroad update start ARCHIVE...";
             return Err(Refusal::new(code::RELEASE_ARCHITECTURE, message, hint));
         }
         // Reject downgrades, because an old release with known bugs still has a valid signature.
@@ -186,7 +186,7 @@ impl Shared {
         let signature = Signature::parse(&archive.signature)?;
         let path = self.directory.path(archive.id, WHOLE);
         if signature.key() != archive.key {
-            return Err(signature::invalid("the signature is by another key than the update names"));
+            return Err(signature::invalid("the archive is signed by a different key than the update specifies"));
         }
         let mut file = File::open(&path).map_err(|error| match error.kind() {
             ErrorKind::NotFound => unavailable("this node does not have the archive"),
@@ -198,7 +198,7 @@ impl Shared {
         }
         // The file was corrupted on disk, so the signer is not at fault. Remove it, so that a retry fetches it again.
         fs::remove_file(path).map_err(|error| self.failed(error))?;
-        Err(damaged("this node's copy has changed on its disk"))
+        Err(damaged("this node's copy was modified on disk"))
     }
 
     /// Rejects a rollback to the host's own binary if that binary is now a different release. The attempt would use up
@@ -209,8 +209,8 @@ impl Shared {
         if previous.archive.is_some() || program::version_of(path).as_ref() == Some(version) {
             return Ok(());
         }
-        let message = format!("{} is no longer release {version}, and only root can put that back", path.display());
-        let hint = "On a machine whose context has this host, run: postroad update restore";
+        let message = format!("{} is no longer release {version}, and only root can restore it", path.display());
+        let hint = "On a machine whose context includes this host, run: postroad update restore";
         Err(Refusal::new(code::RELEASE_NO_PREVIOUS, message, hint))
     }
 
@@ -238,7 +238,7 @@ impl Shared {
         let number = attempt.number;
         match (&record.pending, &record.last) {
             (Some(pending), _) if pending.number == number => return Ok(()),
-            (Some(_), _) => return Err(record::deferred("another change of the program is under way")),
+            (Some(_), _) => return Err(record::deferred("another switch of binaries is in progress")),
             (None, Some((_, Outcome::Failed(refusal)))) if refusal.code == code::RELEASE_DEFERRED => {}
             (None, Some((last, _))) if *last == number => return Ok(()),
             (None, _) => {}
@@ -250,7 +250,7 @@ impl Shared {
         };
         let pending = Pending { number, to, previous, is_begun: false };
         write(&|record| record.pending = Some(pending.clone()))?;
-        tracing::info!(from = self.version, to = pending.to.version, "changing the program for an update");
+        tracing::info!(from = self.version, to = pending.to.version, "switching binaries for an update");
         let Err(why) = (self.ask_reload)(attempt.force) else { return Ok(()) };
         write(&|record| record.fail(record::deferred(&why)))?;
         Err(record::deferred(&why))
@@ -332,7 +332,7 @@ impl ReleaseStore for SystemReleases {
                     return Ok(None);
                 }
                 let archive = program::prepared(&shared.directory, id)
-                    .ok_or_else(|| unavailable("the release's program is not unpacked on this node, or has changed"))?;
+                    .ok_or_else(|| unavailable("the release's binary is not unpacked on this node, or was modified"))?;
                 // The trusted keys and the running binary may have changed since the release was prepared.
                 shared.check_fit(&archive)?;
                 let running = Program { archive: record.installed(), version: shared.version.clone() };
@@ -348,8 +348,8 @@ impl ReleaseStore for SystemReleases {
                     candidate.archive.is_none_or(|id| program::prepared(&shared.directory, id).is_some())
                 };
                 let previous = record.way_back().filter(is_there).ok_or_else(|| {
-                    let hint = "Install the wanted release on that host by its package or tarball";
-                    Refusal::new(code::RELEASE_NO_PREVIOUS, "this node has no previous release to go back to", hint)
+                    let hint = "Install the release that you want on that host from its package or tarball";
+                    Refusal::new(code::RELEASE_NO_PREVIOUS, "this node has no previous release to roll back to", hint)
                 })?;
                 shared.check_host_program(previous)?;
                 Ok(Some((previous.clone(), None)))

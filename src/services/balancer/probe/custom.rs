@@ -83,7 +83,7 @@ impl Columns {
         let known = words.iter().find(|(known, _)| known.eq_ignore_ascii_case(word.trim()));
         known.map(|(_, role)| *role).ok_or_else(|| {
             let wanted = format!("{}, {} or {}", self.role_primary, self.role_secondary, self.role_none);
-            ProbeError::new(ProbeErrorKind::Answer, format_args!("its role is {word:?}, which is not {wanted}"))
+            ProbeError::new(ProbeErrorKind::Answer, format_args!("its role is {word:?}, expected {wanted}"))
         })
     }
 }
@@ -131,12 +131,12 @@ mod tests {
         );
         assert_eq!(answer.replicas, [Replica::Identity("n2".into()), Replica::Identity("n3".into())]);
         let refused = |rows: &[Row]| columns().answer(address, rows).unwrap_err().detail;
-        assert_eq!(refused(&[row("boss", "7")]), "its role is \"boss\", which is not leader, follower or single");
-        assert_eq!(refused(&[row("leader", "x")]), "column term is \"x\", not a whole number");
-        assert_eq!(refused(&[]), "it has no row");
-        assert_eq!(refused(&[row("leader", "7"), row("leader", "7")]), "it has 2 rows instead of one");
+        assert_eq!(refused(&[row("boss", "7")]), "its role is \"boss\", expected leader, follower or single");
+        assert_eq!(refused(&[row("leader", "x")]), "column term is \"x\", not an integer");
+        assert_eq!(refused(&[]), "the query returned no rows");
+        assert_eq!(refused(&[row("leader", "7"), row("leader", "7")]), "the query returned 2 rows instead of one");
         let mut without = row("leader", "7");
         without.remove("term");
-        assert_eq!(refused(&[without]), "there is no column term; there are behind, id, open, part");
+        assert_eq!(refused(&[without]), "column term is missing; the columns are behind, id, open, part");
     }
 }

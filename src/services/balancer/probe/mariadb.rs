@@ -323,7 +323,7 @@ async fn replicas(
     if rows.is_empty() && !sees_sessions(session).await? {
         return Err(ProbeError::new(
             ProbeErrorKind::Rights,
-            "without the PROCESS privilege, the account sees neither replicas nor sessions",
+            "the account needs the PROCESS privilege to see replicas and sessions",
         ));
     }
     let replica = |host: &str| match host.rsplit_once(':').map_or(host, |(host, _)| host).parse() {

@@ -60,8 +60,9 @@ pub(super) async fn open(
     let (_, greeting) = read(&mut far).await.map_err(broken)?;
     SockRef::from(&far).set_linger(None).map_err(lost)?;
     check(&greeting)?;
-    let offers_tls = offers_tls(&greeting)
-        .ok_or_else(|| ProbeError::new(ProbeErrorKind::Answer, "its greeting is not that of MariaDB or MySQL"))?;
+    let offers_tls = offers_tls(&greeting).ok_or_else(|| {
+        ProbeError::new(ProbeErrorKind::Answer, "the server did not send a MariaDB or MySQL greeting")
+    })?;
     let options = OptsBuilder::default()
         .user(Some(settings.user.clone()))
         .pass(password)
@@ -125,7 +126,7 @@ async fn pass_login(
     write(&mut near, 0, greeting).await.map_err(lost)?;
     let (_, mut login) = read(&mut near).await.map_err(lost)?;
     if login.len() < LOGIN_HEAD_BYTES {
-        return Err(ProbeError::new(ProbeErrorKind::Connection, "another process has connected in the probe's place"));
+        return Err(ProbeError::new(ProbeErrorKind::Connection, "another process connected instead of the probe"));
     }
     let (mut far, trusted): (Box<dyn Stream>, _) = if encrypts {
         login[1] |= TLS_BIT;
@@ -133,7 +134,10 @@ async fn pass_login(
         let (stream, trusted) = tls::encrypt_then_check(far, wanted, address).await.map_err(broken)?;
         (Box::new(stream), trusted)
     } else {
-        (Box::new(far), if matches!(wanted, Tls::Required { .. }) { Err("the node offers none") } else { Ok(()) })
+        (
+            Box::new(far),
+            if matches!(wanted, Tls::Required { .. }) { Err("the node does not support TLS") } else { Ok(()) },
+        )
     };
     // The TLS request uses a sequence number that the driver does not know about, so later packets are renumbered.
     let shift = u8::from(encrypts);
@@ -149,7 +153,7 @@ async fn pass_login(
         check(&packet)?;
         if let Some(method) = unknown_method(&packet) {
             get_refused(&mut far, number.wrapping_add(1), &[]).await;
-            let why = format!("probes log in by mysql_native_password or caching_sha2_password, not by {method:?}");
+            let why = format!("probes support mysql_native_password and caching_sha2_password, but not {method:?}");
             return Err(ProbeError::new(ProbeErrorKind::Authentication, why));
         }
         write(&mut near, number.wrapping_sub(shift), &packet).await.map_err(lost)?;
@@ -161,7 +165,7 @@ async fn pass_login(
             write(&mut far, number.wrapping_add(1), &reply).await.map_err(broken)?;
         }
     }
-    Err(ProbeError::new(ProbeErrorKind::Answer, "its login does not end"))
+    Err(ProbeError::new(ProbeErrorKind::Answer, "the login handshake did not complete"))
 }
 
 /// Sends `first`, and then empty replies until the server accepts or rejects the login.
@@ -201,7 +205,7 @@ async fn read(stream: &mut impl Stream) -> io::Result<(u8, Vec<u8>)> {
     stream.read_exact(&mut head).await?;
     let length = u32::from_le_bytes([head[0], head[1], head[2], 0]) as usize;
     if length > PACKET_BYTES_MAX {
-        return Err(io::Error::other("it does not speak the protocol of MariaDB and MySQL"));
+        return Err(io::Error::other("the server does not speak the MariaDB or MySQL protocol"));
     }
     let mut packet = vec![0; length];
     stream.read_exact(&mut packet).await?;

@@ -47,7 +47,7 @@ pub(super) async fn leader_lock(
     match timeout(patroni.timeout, asking).await {
         Ok(Ok(lock)) => lock,
         Ok(Err(why)) => LeaderLock::Unknown { why },
-        Err(_) => LeaderLock::Unknown { why: format!("no answer within {} ms", patroni.timeout.as_millis()) },
+        Err(_) => LeaderLock::Unknown { why: format!("no response within {} ms", patroni.timeout.as_millis()) },
     }
 }
 

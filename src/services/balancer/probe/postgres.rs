@@ -87,7 +87,7 @@ pub(super) async fn ask(session: &mut Session, address: SocketAddr) -> Result<Pr
         refused: is_blind.then(|| {
             ProbeError::new(
                 ProbeErrorKind::Rights,
-                "without the role pg_monitor, the account sees neither replicas nor sessions",
+                "the account needs the pg_monitor role to see replicas and sessions",
             )
         }),
         version: text(&row, "version")?.to_owned(),
@@ -99,7 +99,7 @@ pub(super) async fn ask(session: &mut Session, address: SocketAddr) -> Result<Pr
 fn replicas(list: &str) -> Result<Vec<Replica>, ProbeError> {
     let read: Result<Vec<(String, Option<String>)>, _> = serde_json::from_str(list);
     let rows =
-        read.map_err(|error| ProbeError::new(ProbeErrorKind::Answer, format_args!("the list of replicas: {error}")))?;
+        read.map_err(|error| ProbeError::new(ProbeErrorKind::Answer, format_args!("invalid replica list: {error}")))?;
     let replicas = rows.into_iter().take(REPLICAS_MAX).filter_map(|(name, address)| match name.as_str() {
         "" => address.and_then(|address| address.parse().ok()).map(Replica::Address),
         _ => Some(Replica::Name(name)),

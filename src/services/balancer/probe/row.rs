@@ -11,10 +11,11 @@ pub(super) type Row = BTreeMap<String, Option<String>>;
 pub(super) fn only(mut rows: Vec<Row>) -> Result<Row, ProbeError> {
     match (rows.pop(), rows.len()) {
         (Some(row), 0) => Ok(row),
-        (None, _) => Err(ProbeError::new(ProbeErrorKind::Answer, "it has no row")),
-        (Some(_), more) => {
-            Err(ProbeError::new(ProbeErrorKind::Answer, format_args!("it has {} rows instead of one", more + 1)))
-        }
+        (None, _) => Err(ProbeError::new(ProbeErrorKind::Answer, "the query returned no rows")),
+        (Some(_), more) => Err(ProbeError::new(
+            ProbeErrorKind::Answer,
+            format_args!("the query returned {} rows instead of one", more + 1),
+        )),
     }
 }
 
@@ -25,7 +26,10 @@ pub(super) fn text<'a>(row: &'a Row, column: &str) -> Result<&'a str, ProbeError
         Some(None) => Err(ProbeError::new(ProbeErrorKind::Answer, format_args!("column {column} is null"))),
         None => {
             let there = row.keys().cloned().collect::<Vec<_>>().join(", ");
-            Err(ProbeError::new(ProbeErrorKind::Answer, format_args!("there is no column {column}; there are {there}")))
+            Err(ProbeError::new(
+                ProbeErrorKind::Answer,
+                format_args!("column {column} is missing; the columns are {there}"),
+            ))
         }
     }
 }
@@ -34,7 +38,7 @@ pub(super) fn text<'a>(row: &'a Row, column: &str) -> Result<&'a str, ProbeError
 pub(super) fn number(row: &Row, column: &str) -> Result<u64, ProbeError> {
     let text = text(row, column)?;
     let no_number =
-        |_| ProbeError::new(ProbeErrorKind::Answer, format_args!("column {column} is {text:?}, not a whole number"));
+        |_| ProbeError::new(ProbeErrorKind::Answer, format_args!("column {column} is {text:?}, not an integer"));
     text.trim().parse().map_err(no_number)
 }
 

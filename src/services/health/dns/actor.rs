@@ -131,10 +131,10 @@ impl EffectHandler<Responder> for Handler {
                 me.set_timer_after(Duration::from_millis(after_ms), 0, Event::RefreshTimer);
             }
             Effect::WarnUnresolved { host, why } => {
-                tracing::warn!(address = %host, %why, "a server's name was not resolved for DNS");
+                tracing::warn!(address = %host, %why, "could not resolve a server's host name for DNS");
             }
             Effect::WarnShadowed { servers: shadowed } => {
-                tracing::warn!(?shadowed, "over DNS these names lead to routes, not to the servers of the same names");
+                tracing::warn!(?shadowed, "in DNS, these servers are shadowed by routes with the same names");
             }
         }
     }

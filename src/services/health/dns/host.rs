@@ -66,14 +66,14 @@ impl SystemDnsHost {
 
 fn parse_addresses(text: &str) -> Result<Vec<IpAddr>, Failure> {
     let invalid = |what: String| {
-        Failure::failed("CONFIG_INVALID", format!("health.dns_addresses has {what}"))
-            .hint("Give the addresses at which clients reach this host, as 192.0.2.7, 2001:db8::7")
+        Failure::failed("CONFIG_INVALID", format!("health.dns_addresses contains {what}"))
+            .hint("List the addresses at which clients reach this host, such as 192.0.2.7, 2001:db8::7")
     };
     let mut addresses = Vec::new();
     for word in text.split([',', ' ']).filter(|word| !word.is_empty()) {
         match word.parse::<IpAddr>() {
             Ok(ip) if is_publishable(ip) => addresses.push(ip),
-            _ => return Err(invalid(format!("{word:?}, which cannot stand in an A or AAAA record"))),
+            _ => return Err(invalid(format!("{word:?}, which is not valid in an A or AAAA record"))),
         }
     }
     if addresses.len() > NODE_ADDRESSES_MAX {

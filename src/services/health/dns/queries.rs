@@ -69,7 +69,7 @@ pub(super) async fn answer_udp(socket: &AnsweringSocket, current: Current) {
         let (length, from) = match socket.recv_from(&mut request).await {
             Ok(received) => received,
             Err(error) => {
-                tracing::debug!(%error, "no DNS request received");
+                tracing::debug!(%error, "could not receive a DNS request");
                 sleep(ERROR_PAUSE).await;
                 continue;
             }
@@ -115,7 +115,7 @@ pub(super) async fn answer_tcp(listener: &TcpListener, current: Current) {
                 });
             }
             Err(error) => {
-                tracing::debug!(%error, "no DNS client accepted");
+                tracing::debug!(%error, "could not accept a DNS connection");
                 sleep(ERROR_PAUSE).await;
             }
         }

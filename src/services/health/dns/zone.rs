@@ -94,10 +94,10 @@ impl Zone {
     pub fn served_by(mut self, names: &str) -> Result<Self, String> {
         for text in names.split(',').map(str::trim).filter(|text| !text.is_empty()) {
             let name = DnsName::from_ascii(text).ok().filter(|name| !name.is_root() && text.parse::<IpAddr>().is_err());
-            let mut name = name.ok_or_else(|| format!("{text:?} is not a DNS name"))?;
+            let mut name = name.ok_or_else(|| format!("{text:?} is not a valid DNS name"))?;
             name.set_fqdn(true);
             if self.name.zone_of(&name) {
-                return Err(format!("{text} is within the DNS zone, which has no address for it"));
+                return Err(format!("{text} is inside the DNS zone, which has no address record for it"));
             }
             if !self.name_servers.contains(&name) {
                 self.name_servers.push(name);

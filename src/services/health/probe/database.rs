@@ -19,7 +19,7 @@ pub(super) enum Login {
 /// is then closed. After a TLS request, it would log a failed handshake.
 const GSS_REQUEST: [u8; 8] = [0, 0, 0, 8, 0x04, 0xd2, 0x16, 0x30];
 
-const NOT_POSTGRES: &str = "the answer is not PostgreSQL's";
+const NOT_POSTGRES: &str = "not a PostgreSQL response";
 
 /// The maximum number of messages before a session is ready. PostgreSQL sends about twenty settings.
 const MESSAGES_MAX: usize = 100;
@@ -101,7 +101,7 @@ pub(super) async fn mysql(mut stream: TcpStream) -> Result<Login, String> {
         Some(10) => {}
         // The server has too many connections or rejects this host, but it is alive.
         Some(0xff) => return Ok(Login::Refused),
-        _ => return Err("the greeting is not that of MariaDB or MySQL".to_owned()),
+        _ => return Err("not a MariaDB or MySQL greeting".to_owned()),
     }
     let mut answer = [&CAPABILITIES.to_le_bytes()[..], &(PACKET_BYTES_MAX as u32).to_le_bytes()].concat();
     // The utf8mb4 character set, followed by the reserved bytes.
@@ -125,7 +125,7 @@ pub(super) async fn mysql(mut stream: TcpStream) -> Result<Login, String> {
             _ => answer = Vec::new(),
         }
     }
-    Err("the login does not end".to_owned())
+    Err("the login handshake did not complete".to_owned())
 }
 
 /// Reads the next packet, and returns its sequence number and payload.
@@ -134,7 +134,7 @@ async fn packet(stream: &mut TcpStream) -> Result<(u8, Vec<u8>), String> {
     stream.read_exact(&mut header).await.map_err(|error| plain(&error))?;
     let length = u32::from_le_bytes([header[0], header[1], header[2], 0]) as usize;
     if length > PACKET_BYTES_MAX {
-        return Err("the answer is not that of MariaDB or MySQL".to_owned());
+        return Err("not a MariaDB or MySQL response".to_owned());
     }
     let mut payload = vec![0; length];
     stream.read_exact(&mut payload).await.map_err(|error| plain(&error))?;

@@ -32,8 +32,8 @@ pub(super) async fn get(stream: impl Stream, host: &str, expected: &ProbeSpec) -
         .header(header::ACCEPT_ENCODING, "identity")
         .header(header::CONNECTION, "close")
         .body(Full::default())
-        .map_err(|error| format!("{path:?} cannot be requested: {error}"))?;
-    let answer = postroad_http::send(stream, request).await.map_err(|error| format!("no answer over HTTP: {error}"))?;
+        .map_err(|error| format!("invalid request path {path:?}: {error}"))?;
+    let answer = postroad_http::send(stream, request).await.map_err(|error| format!("no HTTP response: {error}"))?;
     let status = answer.status();
     if expected.status.map_or(status.as_u16() >= 400, |wanted| status != wanted) {
         return Err(unexpected(status, expected.status));
@@ -51,7 +51,7 @@ async fn search(mut answer: Answer, text: &str) -> Result<(), String> {
     let encoding = encoding.filter(|encoding| COMPRESSIONS.iter().any(|known| encoding.contains(known)));
     let mut body = Vec::new();
     while body.len() < SEARCHED_BYTES_MAX
-        && let Some(chunk) = answer.chunk().await.map_err(|error| format!("the answer breaks off: {error}"))?
+        && let Some(chunk) = answer.chunk().await.map_err(|error| format!("the response was truncated: {error}"))?
     {
         // Rescan only the tail of the earlier data, where the text may start.
         let searched = body.len().saturating_sub(text.len());
@@ -69,13 +69,16 @@ async fn search(mut answer: Answer, text: &str) -> Result<(), String> {
         }
         is_cut |= page.len() == SEARCHED_BYTES_MAX;
         if let (Err(error), false) = (inflated, is_cut) {
-            return Err(format!("the answer is damaged {encoding}: {error}"));
+            return Err(format!("the response is not valid {encoding}: {error}"));
         }
     }
     Err(if is_cut {
-        format!("only the first {} MiB of the answer are searched, and they have no {text:?}", SEARCHED_BYTES_MAX >> 20)
+        format!(
+            "only the first {} MiB of the response are searched, and they do not contain {text:?}",
+            SEARCHED_BYTES_MAX >> 20
+        )
     } else {
-        format!("the answer has no {text:?}")
+        format!("the response does not contain {text:?}")
     })
 }
 
@@ -86,7 +89,7 @@ fn decoder<'a>(encoding: &str, body: &'a [u8]) -> Result<Box<dyn Read + 'a>, Str
         "gzip" | "x-gzip" => Box::new(MultiGzDecoder::new(body)),
         "deflate" if has_header => Box::new(ZlibDecoder::new(body)),
         "deflate" => Box::new(DeflateDecoder::new(body)),
-        _ => return Err(format!("only gzip and deflate can be searched, and the answer is {encoding}")),
+        _ => return Err(format!("the response uses {encoding}, and only gzip and deflate can be searched")),
     })
 }
 
@@ -115,17 +118,17 @@ mod tests {
     async fn a_text_is_found_in_a_compressed_page_or_the_limit_is_named() {
         let page = |before: usize| format!("{}all is well", " ".repeat(before)).into_bytes();
         let (long, endless, level) = (page(100_000), page(SEARCHED_BYTES_MAX), Compression::fast());
-        let limit = Err("status 200, but only the first 4 MiB of the answer are searched, and they have no");
+        let limit = Err("status 200, but only the first 4 MiB of the response are searched, and they do not contain");
         for (encoding, body, expected) in [
             ("identity", long.clone(), Ok(())),
             ("GZIP", all(GzEncoder::new(&long[..], level)), Ok(())),
             ("deflate", all(ZlibEncoder::new(&long[..], level)), Ok(())),
             ("deflate", all(DeflateEncoder::new(&long[..], level)), Ok(())),
-            ("gzip", all(GzEncoder::new(&long[..9], level)), Err("the answer has no")),
+            ("gzip", all(GzEncoder::new(&long[..9], level)), Err("the response does not contain")),
             ("gzip", all(GzEncoder::new(&endless[..], level)), limit),
             ("identity", endless.clone(), limit),
-            ("gzip", page(9), Err("damaged gzip")),
-            ("br", page(9), Err("the answer is br")),
+            ("gzip", page(9), Err("not valid gzip")),
+            ("br", page(9), Err("the response uses br")),
         ] {
             let (client, mut server) = duplex(1 << 16);
             tokio::spawn(async move {
