@@ -259,8 +259,8 @@ pub(super) type BadValue = Box<dyn std::error::Error + Send + Sync>;
 /// Chooses a new node's name: the flag, then the configuration, then the host name.
 pub(super) fn name_or_host(given: Option<&Name>, config: &Config) -> Result<Name, Failure> {
     given.cloned().or_else(|| config.node.name.clone()).or_else(boot::host_name).ok_or_else(|| {
-        Failure::usage("this host's name is not a valid node name, which has 1 to 63 characters of a-z, 0-9 and -")
-            .hint("Give a name with --name")
+        Failure::usage("this host's name is not a valid node name (1 to 63 characters from a-z, 0-9 and -)")
+            .hint("Choose a name with --name")
     })
 }
 
@@ -288,7 +288,9 @@ pub(super) fn confirm_by(word: &str, yes: bool, what: &str) -> Result<(), Failur
     let asked = if from_console::is_run_by_console() {
         from_console::ask(what, word)
     } else {
-        write!(io::stderr(), "{what}. Type {word} to continue: ")
+        // After a list, the prompt goes on its own line.
+        let separator = if what.contains('\n') { "\n" } else { ". " };
+        write!(io::stderr(), "{what}{separator}Type {word} to continue: ")
     };
     let answered = asked.and_then(|()| io::stdin().read_line(&mut line));
     if answered.is_ok() && line.trim() == word { Ok(()) } else { Err(refused()) }

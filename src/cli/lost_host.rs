@@ -57,9 +57,11 @@ impl Arguments {
         let (token, mut output) = context.call(endpoint::REENROLL_TOKEN.with(segment(&self.name)?, &wanted))?;
         let Terms { node, from, release } = read(&output)?;
         output.human = format!(
-            "{node} keeps its name, links and workloads, and gets a new key. Run this on its host, with Postroad \
-             {release}:\n\n{}\n\n\
-             The command works once, from {}, and expires {}. If {node} had another host, switch that off first.\n\
+            "{node} gets a new key, and keeps its name, links and workloads. Run this on its host, using Postroad \
+             {release}:\n\n\
+             {}\n\n\
+             The command can be used once, from {}, and expires {}. If {node} was on another host before, power that \
+             host off first.\n\
              To undo: postroad token revoke {}",
             token.command,
             from.as_deref().unwrap_or("any host"),
@@ -81,7 +83,7 @@ pub(super) fn join(
     let own = crate::version::version().split('+').next().unwrap_or_default();
     if own != release {
         let message =
-            format!("the cluster runs release {release}, and this program is {own}; the token is still unused");
+            format!("the cluster runs release {release}, but this binary is {own}; the token has not been used");
         return Err(Failure::refused("REENROLL_RELEASE", message)
             .hint(format!("Install Postroad {release}, and run the same command again")));
     }
@@ -98,7 +100,7 @@ pub(super) fn join(
         enrolled.map_err(|error| boot::setup_failure(&error))
     });
     drop(owner);
-    let done = format!("{} is re-enrolled, and its old key is no longer valid", request.name);
+    let done = format!("re-enrolled {}; its old key is no longer valid", request.name);
     match enrolled {
         Err(failure) if failure.code == "DATA_IN_USE" => {
             let mut output = context.send(endpoint::REENROLL.with(&request))?;
@@ -122,8 +124,9 @@ pub(super) fn next_steps(advice: &Advice, joined: &NodeIdentity) -> String {
         return start;
     }
     format!(
-        "{start}\n  {} control promote {} --authority FILE\n      \
-         lets the running node vote and sign; FILE is the cluster's authority",
+        "{start}\n\
+         \x20 {} control promote {} --authority FILE\n\
+         \x20     lets the running node vote and sign; FILE is the cluster's authority file",
         advice.postroad(),
         joined.name
     )
@@ -136,28 +139,42 @@ pub(super) fn remove(context: &Context, name: &str, yes: bool) -> Result<Output,
     let others = context.avoiding(name)?;
     if !yes {
         let (planned, _) = others.call(endpoint::FORCED_REMOVAL_SHOW.request(name))?;
-        let changes: String = planned.changes.iter().flat_map(|change| ["; ", change]).collect();
-        confirm(false, &format!("{name} is removed permanently and its certificates are revoked{changes}"))?;
+        confirm(false, &describe_planned_removal(name, &planned))?;
     }
     let (removal, mut output) = others.call(endpoint::FORCED_REMOVAL.request(name))?;
     output.human = describe_removal(name, &removal);
     Ok(output.warn(forget_removed_node(context, name)))
 }
 
+/// Lists the effects of a forced removal for the confirmation prompt, one per line, with the losses first.
+fn describe_planned_removal(name: &str, planned: &ForcedRemoval) -> String {
+    // The API carries the changes only as sentences, which are also stored in the audit log. These fragments, worst
+    // loss first, only affect the order: a change that matches none of them is listed last.
+    const LOSSES: [&str; 3] = [" loses its data", " is stopped", " is removed"];
+    let mut changes: Vec<&String> = planned.changes.iter().collect();
+    changes.sort_by_key(|change| LOSSES.iter().position(|loss| change.contains(*loss)).unwrap_or(LOSSES.len()));
+    let mut text = format!("{name} will be permanently removed, with these effects:");
+    for change in changes {
+        let _ = write!(text, "\n  - {change}");
+    }
+    let _ = write!(text, "\n  - the certificates of {name} are revoked");
+    text
+}
+
 fn describe_removal(name: &str, removal: &ForcedRemoval) -> String {
-    let mut text = format!("{name} is removed. Relays and other nodes refuse it within 90 s.\n");
+    let mut text = format!("Removed {name}. Relays and other nodes will reject it within 90 s.\n");
     for change in &removal.changes {
         let _ = writeln!(text, "  {change}");
     }
-    text.push_str("\nIf the host was stolen, change what it could read:\n");
+    text.push_str("\nIf the host was stolen, rotate everything that it could read:\n");
     for secret in &removal.secrets {
         let _ = writeln!(text, "  the secret {secret}: postroad secret set {secret} --file FILE");
     }
     for host in &removal.certificates {
-        let _ = writeln!(text, "  the key of the certificate of {host}: have its authority revoke that certificate");
+        let _ = writeln!(text, "  the private key for {host}: ask the CA to revoke that certificate");
     }
     for workload in &removal.definitions {
-        let _ = writeln!(text, "  the passwords in the definition of the workload {workload}");
+        let _ = writeln!(text, "  any passwords in the definition of workload {workload}");
     }
     if removal.has_backup_key || !removal.backups.is_empty() {
         let opened = if removal.has_backup_key {
@@ -166,16 +183,16 @@ fn describe_removal(name: &str, removal: &ForcedRemoval) -> String {
             format!("the backups of {}", some(removal.backups.iter().map(Name::as_str)))
         };
         let set = "postroad backups set LOCATION --key-file FILE --env-file FILE";
-        let _ = writeln!(text, "  the credentials of the storage of the backups: {set}");
+        let _ = writeln!(text, "  the credentials of the backup storage: {set}");
         let _ = writeln!(
             text,
-            "  the key of the backups, since the host can open {opened}: give a new key file and location"
+            "  the backup key, because the host can decrypt {opened}: use a new key file and a new location"
         );
     }
     for link in &removal.links {
-        let _ = writeln!(text, "  the passwords that programs sent over the link {link}");
+        let _ = writeln!(text, "  any passwords that programs sent over link {link}");
     }
-    text + "  the passwords and keys in the host's own files, such as those of alerts, balancers, TLS and registries"
+    text + "  any passwords and keys in the host's own files, such as those for alerts, balancers, TLS and registries"
 }
 
 #[cfg(test)]
@@ -183,12 +200,26 @@ mod tests {
     use super::*;
 
     #[test]
+    fn the_confirmation_lists_the_losses_first() {
+        let changes = ["link db has one consumer less", "server web is removed", "workload shop loses its data"];
+        let planned = ForcedRemoval { changes: changes.map(str::to_owned).into(), ..ForcedRemoval::default() };
+        let expected = [
+            "a will be permanently removed, with these effects:",
+            "  - workload shop loses its data",
+            "  - server web is removed",
+            "  - link db has one consumer less",
+            "  - the certificates of a are revoked",
+        ];
+        assert_eq!(describe_planned_removal("a", &planned), expected.join("\n"));
+    }
+
+    #[test]
     fn a_stolen_host_costs_the_backups_that_it_could_open() {
         let of_host = ForcedRemoval { backups: ["shop".parse().unwrap()].into(), ..ForcedRemoval::default() };
         let of_control = ForcedRemoval { has_backup_key: true, ..ForcedRemoval::default() };
-        for (removal, expected) in [(of_host, "open the backups of shop"), (of_control, "open every backup")] {
+        for (removal, expected) in [(of_host, "decrypt the backups of shop"), (of_control, "decrypt every backup")] {
             let text = describe_removal("a", &removal);
-            assert!(text.contains(expected) && text.contains("the credentials of the storage"), "{text}");
+            assert!(text.contains(expected) && text.contains("the credentials of the backup storage"), "{text}");
         }
         assert!(!describe_removal("a", &ForcedRemoval::default()).contains("backup"));
     }
