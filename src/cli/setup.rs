@@ -48,7 +48,7 @@ const NEXT: &str = "You need both to add control nodes and to restore a backup.
 
 Next:
   postroad status
-      says whether the cluster is healthy
+      shows whether the cluster is healthy
   postroad workload add shop --compose compose.yaml --service web --port 80 --url https://shop.example.org
       runs a Compose project, with a certificate";
 
@@ -205,7 +205,7 @@ impl Hosts {
 
     /// Inspects the targets, and then the hosts in `known` that respond.
     fn look(&self, desired: &DesiredCluster, mut known: Vec<Target>) -> Result<Vec<InspectedHost>, Failure> {
-        say(&format!("looking at {}", plural(self.targets.len() as u64, "host")));
+        say(&format!("inspecting {}", plural(self.targets.len() as u64, "host")));
         if passphrase::is_interactive() {
             // Log in to one host at a time, so that the prompts are not interleaved.
             self.targets.iter().try_for_each(shell::log_in)?;
@@ -216,7 +216,7 @@ impl Hosts {
         for looked in shell::each(&known, |target| shell::look(target, &desired.program, false)) {
             match looked {
                 Ok(looked) => inspected.push(looked),
-                Err(failure) => say(&format!("leaving out a host of the cluster: {}", failure.message)),
+                Err(failure) => say(&format!("skipping a cluster host: {}", failure.message)),
             }
         }
         Ok(inspected)
@@ -245,7 +245,7 @@ impl Hosts {
         let changes = plan.has(|_| true) || !here.is_empty();
         if changes {
             say(&format!("\n{}", show::plan(&desired, &plan, &here, context.style)));
-            confirm(self.yes, "the hosts will be changed as the plan says")?;
+            confirm(self.yes, "the changes in this plan will be applied to the hosts")?;
         }
         let authority = records.open(cluster, &plan, self.passphrase_file.as_deref())?;
         let is_first =
@@ -269,7 +269,7 @@ impl Hosts {
         }
 
         let has_changed = changes || has_caught_up;
-        let outcome = if has_changed { "is ready" } else { "is ready, and nothing had to be changed" };
+        let outcome = if has_changed { "is ready" } else { "is ready; no changes were needed" };
         let mut parts = vec![format!("{cluster} {outcome}"), show::table(&plan, context.style)];
         if is_setup && changes && records.authority.exists() {
             let authority = records.authority.display();

@@ -40,7 +40,7 @@ impl Configuration {
             return Err(error.to_string());
         }
         // Do not use the parser's message, because it quotes a line, which may contain a password.
-        Ok(Self { document: text.parse().map_err(|_| format!("{PATH} is not TOML"))?, content })
+        Ok(Self { document: text.parse().map_err(|_| format!("{PATH} is not valid TOML"))?, content })
     }
 
     pub(super) fn get(&self, key: &str) -> Option<String> {

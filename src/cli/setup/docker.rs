@@ -32,8 +32,8 @@ pub(super) fn plan(facts: &Facts, may_install: bool) -> Docker {
     let system = Some(system.trim()).filter(|system| !system.is_empty()).unwrap_or("its distribution");
     let without = |why: String| Docker {
         note: Some(format!(
-            "no containers, since {why}. Install Docker 20.10 or later with its Compose plugin \
-             (https://docs.docker.com/engine/install/), and run this command again"
+            "containers are unavailable, because {why}. Install Docker 20.10 or later with the Compose plugin \
+             (https://docs.docker.com/engine/install/) and run this command again"
         )),
         ..Docker::default()
     };
@@ -41,14 +41,14 @@ pub(super) fn plan(facts: &Facts, may_install: bool) -> Docker {
     let is_running = facts.has("docker-socket");
     let mut install = Vec::<&str>::new();
     if facts.version("dockerd").is_some_and(|version| version < DOCKER_OLDEST) {
-        return without("its Docker is too old".to_owned());
+        return without("the installed Docker is too old".to_owned());
     }
     if !is_running && !may_install {
-        return without("Docker does not run there".to_owned());
+        return without("Docker is not running".to_owned());
     }
     if !is_running && !facts.has("dockerd") {
         if engine.is_empty() {
-            return without(format!("no Docker package of {system} is known to fit"));
+            return without(format!("no suitable Docker package is known for {system}"));
         }
         install.extend(engine);
     }
@@ -65,10 +65,11 @@ pub(super) fn plan(facts: &Facts, may_install: bool) -> Docker {
     install.extend(compose);
     let has_compose = had_compose || compose.is_some();
     let note = (!has_compose).then(|| {
-        let packaged = if own_compose.is_none() { format!(", and {system} packages none") } else { String::new() };
+        let packaged =
+            if own_compose.is_none() { format!(" and {system} has no package for it") } else { String::new() };
         format!(
-            "no Compose projects, since Compose 2 is missing{packaged}. Install the plugin at any \
-             time: https://docs.docker.com/compose/install/linux/"
+            "Compose projects are unavailable, because Compose 2 is not installed{packaged}. You can install the \
+             plugin later: https://docs.docker.com/compose/install/linux/"
         )
     });
     Docker { install: (!is_running || !install.is_empty()).then_some(install), has_engine: true, has_compose, note }

@@ -89,12 +89,14 @@ impl Facts {
             if let Some(message) = said["error"]["message"].as_str() {
                 return Err(cleaned(message, SHOWN_MAX));
             }
-            return Option::deserialize(&said["data"]["member"]).map_err(|_| "its answer is unreadable".to_owned());
+            return Option::deserialize(&said["data"]["member"]).map_err(|_| "its response is malformed".to_owned());
         }
         // The binary is from an earlier release, which can report its membership only while its node is running.
         match json("status").and_then(|said| Status::deserialize(&said["data"]).ok()) {
             Some(status) => Ok(Some(status.into())),
-            None if self.has("data") => Err("/var/lib/postroad holds the data of a node that does not run".to_owned()),
+            None if self.has("data") => {
+                Err("/var/lib/postroad contains the data of a node that is not running".to_owned())
+            }
             None => Ok(None),
         }
     }

@@ -35,10 +35,10 @@ pub(super) fn advice(node: &str, facts: Option<&Facts>, ports: &[(u16, &str)]) -
     let names: Vec<String> = ports.iter().map(|(port, protocol)| format!("{port}/{protocol}")).collect();
     let listed = names.join(" and ");
     let Some(facts) = facts else {
-        return format!("Open {listed} in the firewall of {node}, and in your provider's");
+        return format!("Open {listed} in the firewall on {node} and in your provider's firewall");
     };
     if !is_present(facts) {
-        return format!("No firewall was found on {node}, so open {listed} in your provider's");
+        return format!("No firewall was found on {node}. Open {listed} in your provider's firewall");
     }
     let mut commands = Vec::new();
     if facts.has("ufw") {
@@ -68,7 +68,10 @@ pub(super) fn advice(node: &str, facts: Option<&Facts>, ports: &[(u16, &str)]) -
     if files.is_empty() {
         return run;
     }
-    format!("{run}\nAdd these rules also to what {node} loads at boot, such as {}", files.join(" and "))
+    format!(
+        "{run}\nTo keep these rules after {node} reboots, also add them to its saved rules, such as {}",
+        files.join(" and ")
+    )
 }
 
 #[cfg(test)]
@@ -87,13 +90,13 @@ mod tests {
                 "ufw;nftables ip own in",
                 "On a, run: ufw allow 9443/udp && nft insert rule ip own in udp dport 9443 accept",
             ),
-            ("nftables inet $(id) input", "No firewall was found on a, so open 9443/udp in your provider's"),
-            ("", "No firewall was found on a, so open 9443/udp in your provider's"),
+            ("nftables inet $(id) input", "No firewall was found on a. Open 9443/udp in your provider's firewall"),
+            ("", "No firewall was found on a. Open 9443/udp in your provider's firewall"),
         ] {
             let facts = Facts::parse(&format!(";{found}").replace(';', "\n@postroad "));
             let said = advice("a", Some(&facts), &[(9443, "udp")]);
             assert_eq!(said.lines().next(), Some(expected));
-            assert_eq!(said.contains("at boot"), said.contains(" -I ") || said.contains("nft "), "{said}");
+            assert_eq!(said.contains("reboots"), said.contains(" -I ") || said.contains("nft "), "{said}");
         }
     }
 }

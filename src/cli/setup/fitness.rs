@@ -13,9 +13,11 @@ pub(super) fn check_distinct(inspected: &[InspectedHost]) -> Result<(), Failure>
     let named: Vec<&InspectedHost> = inspected.iter().filter(|host| host.is_named).collect();
     for (index, host) in named.iter().enumerate() {
         if let Some(earlier) = named[..index].iter().find(|earlier| earlier.facts.is_same_machine(&host.facts)) {
-            let message =
-                format!("{} and {} are the same machine, which can be only one node", earlier.target, host.target);
-            return Err(Failure::refused("HOST_NAME_TAKEN", message).hint("Name each host once"));
+            let message = format!(
+                "{} and {} are the same machine, and a machine can run only one node",
+                earlier.target, host.target
+            );
+            return Err(Failure::refused("HOST_NAME_TAKEN", message).hint("List each host only once"));
         }
     }
     Ok(())
@@ -25,15 +27,17 @@ pub(super) fn check_distinct(inspected: &[InspectedHost]) -> Result<(), Failure>
 pub(super) fn check_system(host: &InspectedHost) -> Result<(), Failure> {
     let facts = &host.facts;
     if facts.text("system") != "Linux" {
-        return Err(unfit(host, &format!("runs {}", facts.text("system")), "Postroad needs Linux"));
+        return Err(unfit(host, &format!("runs {}", facts.text("system")), "Postroad requires Linux"));
     }
     if !facts.has("systemd") {
-        let hint = "Join it by hand, and let its own service manager run the node: postroad token create --role node";
-        return Err(unfit(host, "does not run systemd", hint));
+        let hint = "Join the host manually, and run the node with its service manager: postroad token create --role \
+                    node";
+        return Err(unfit(host, "does not use systemd", hint));
     }
     let unit = facts.text("unit").replace(&format!(" --config {PATH} "), " ");
     if unit.contains(" --") {
-        let hint = "Setup knows only the default files. Join this host by hand, or there run: postroad service remove";
+        let hint = "Setup only supports the default paths. Join this host manually, or run this on it: \
+                    postroad service remove";
         return Err(unfit(host, &format!("has a unit that runs {unit}"), hint));
     }
     Ok(())
@@ -53,21 +57,21 @@ pub(super) fn check_runs(host: &InspectedHost, program: &Program) -> Result<(), 
     let machine = facts.text("machine");
     if let Some(needed) = program.machine.filter(|needed| *needed != machine) {
         let hint = format!(
-            "Add a build of the same release for {machine} with --package. For x86_64 and aarch64, run .ci/package in \
-             a checkout, and give --package target/package"
+            "Add a build of the same release for {machine} with --package. To build for x86_64 and aarch64, run \
+             .ci/package in a checkout and pass --package target/package"
         );
-        return Err(unfit(host, &format!("is {machine}, and {} is for {needed}", program.title), &hint));
+        return Err(unfit(host, &format!("is {machine}, but {} is built for {needed}", program.title), &hint));
     }
-    let static_build = "Give the tarball with --package: its program is static";
+    let static_build = "Pass the tarball with --package, because its binary is statically linked";
     let version = |(major, minor)| format!("glibc {major}.{minor}");
     if let Some(needed) = program.glibc.filter(|needed| facts.version("glibc") < Some(*needed)) {
         let has = facts.version("glibc").map_or_else(|| "no glibc".to_owned(), version);
-        return Err(unfit(host, &format!("has {has}, and {} needs {}", program.title, version(needed)), static_build));
+        return Err(unfit(host, &format!("has {has}, but {} needs {}", program.title, version(needed)), static_build));
     }
     if let Some(loader) = program.loader.as_ref()
         && facts.all("lacks-loader").any(|lacking| lacking == loader.as_str())
     {
-        return Err(unfit(host, &format!("lacks {loader}, which {} needs", program.title), static_build));
+        return Err(unfit(host, &format!("is missing {loader}, which {} needs", program.title), static_build));
     }
     Ok(())
 }
@@ -77,11 +81,11 @@ pub(super) fn check_program(host: &InspectedHost, program: &Program) -> Result<(
     check_runs(host, program)?;
     let facts = &host.facts;
     if program.is_debian_package && !facts.has("apt") {
-        return Err(unfit(host, "cannot install a Debian package", "Give the tarball with --package"));
+        return Err(unfit(host, "cannot install a Debian package", "Pass the tarball with --package"));
     }
     if program.is_debian_package && facts.has("program") && facts.text("program") != program.path() {
-        let why = format!("has {}, which would hide the package's program", facts.text("program"));
-        return Err(unfit(host, &why, "Remove that file, or give the tarball with --package"));
+        let why = format!("has {}, which would shadow the package's binary", facts.text("program"));
+        return Err(unfit(host, &why, "Remove that file, or pass the tarball with --package"));
     }
     Ok(())
 }
@@ -90,7 +94,7 @@ pub(super) fn check_program(host: &InspectedHost, program: &Program) -> Result<(
 pub(super) fn check_port(host: &InspectedHost, port: u16) -> Result<(), Failure> {
     let holder = |protocol: &str| Some((protocol.to_uppercase(), host.facts.holder(protocol, port)?));
     let Some((protocol, holder)) = holder("tcp").or_else(|| holder("udp")) else { return Ok(()) };
-    let message = format!("{holder} listens on {protocol} port {port} of {}, which its node needs", host.target);
+    let message = format!("the node needs {protocol} port {port} on {}, but {holder} is using it", host.target);
     let hint = format!("Stop that program, or choose another port: --advertise {}=ADDRESS:PORT", host.target.host());
     Err(Failure::refused("HOST_PORT_BUSY", message).hint(hint))
 }

@@ -31,12 +31,12 @@ pub(super) fn node_release(host: &InspectedHost) -> String {
 pub(super) fn install(target: &Target, program: &Program, bytes: &[u8]) -> Result<(), Failure> {
     let verb = if program.is_debian_package { "package" } else { "program" };
     let sent = &bytes[program.sent.clone()];
-    shell::run(target, "install the program", &[verb, &sent.len().to_string()], sent).map(drop)
+    shell::run(target, "install the binary", &[verb, &sent.len().to_string()], sent).map(drop)
 }
 
 /// Inspects the hosts of a context, and returns those that could be inspected.
 pub(super) fn look(targets: &[Target], programs: &Program) -> Vec<InspectedHost> {
-    say(&format!("looking at {}", plural(targets.len() as u64, "host")));
+    say(&format!("inspecting {}", plural(targets.len() as u64, "host")));
     if passphrase::is_interactive() {
         for target in targets {
             // Log in to one host at a time, so that the prompts are not interleaved. A failed login fails again below.
@@ -47,7 +47,7 @@ pub(super) fn look(targets: &[Target], programs: &Program) -> Vec<InspectedHost>
     for looked in each(targets, |target| shell::look(target, programs, false)) {
         match looked {
             Ok(host) => inspected.push(host),
-            Err(failure) => say(&format!("leaving out a host: {}", failure.message)),
+            Err(failure) => say(&format!("skipping a host: {}", failure.message)),
         }
     }
     inspected
@@ -80,7 +80,7 @@ impl<'a> Replacements<'a> {
         }
         let kind = if path.starts_with("/usr/bin/") { "Debian package" } else { "tarball" };
         self.notes.push(format!(
-            "{}: {path} stays at {own}. To replace it, give the {kind} of {release} for {} with --package",
+            "{}: {path} stays at {own}. To replace it, pass the {kind} of {release} for {} with --package",
             host.target,
             host.facts.text("machine")
         ));
@@ -91,15 +91,17 @@ impl<'a> Replacements<'a> {
         let (_, program) = self.hosts.first()?;
         let release = program.version.as_deref()?;
         let targets = some(self.hosts.iter().map(|(host, _)| host.target.as_str()));
-        Some(format!("replace the host's own program with {release} on {targets}, and keep the old one to go back"))
+        Some(format!(
+            "replace the installed binary with {release} on {targets}, and keep the old binary for a rollback"
+        ))
     }
 
     pub(super) fn carry_out(&self, bytes: &[u8]) -> Result<(), Failure> {
         let replace = |(host, program): &(&InspectedHost, &Program)| {
             let target = &host.target;
-            say(&format!("{target}: replacing the host's own program"));
+            say(&format!("{target}: replacing the installed binary"));
             let release = program.version.as_deref().unwrap_or_default();
-            shell::run(target, "keep the old program", &["keep", program.path(), release], &[])?;
+            shell::run(target, "save the old binary", &["keep", program.path(), release], &[])?;
             install(target, program, bytes)
         };
         if self.hosts.iter().any(|(_, program)| program.is_debian_package) {
@@ -131,8 +133,8 @@ pub(super) fn catch_up(
         check_connects(members)?;
         return Ok(false);
     };
-    say(&format!("\nAn update is half done. The first step is to {line}.\n"));
-    confirm(yes, "these hosts get the release of their nodes")?;
+    say(&format!("\nAn earlier update is incomplete. The first step is to {line}.\n"));
+    confirm(yes, "these hosts will get the release that their nodes are running")?;
     replacements.carry_out(bytes)?;
     Ok(true)
 }
@@ -147,13 +149,16 @@ pub(super) fn check_connects<'a>(hosts: impl IntoIterator<Item = &'a InspectedHo
     let own = host_release(host);
     let runs = node_release(host);
     let hint = if runs.is_empty() || runs == own {
-        "Upgrade by hand this once. On each host, one control node at a time, put this program in the place of the old \
-         one, and run: postroad node reload"
+        "Upgrade manually this time. On each host, one control node at a time, replace the old binary with this one \
+         and run: postroad node reload"
             .to_owned()
     } else {
-        format!("Its node runs {runs}. Give the hosts that release first: postroad setup CLUSTER TARGET --package FILE")
+        format!(
+            "Its node runs {runs}. Install that release on the hosts first: postroad setup CLUSTER TARGET --package \
+             FILE"
+        )
     };
-    Err(unfit(host, &format!("has the program of release {own}, which takes no commands over ssh"), &hint))
+    Err(unfit(host, &format!("has release {own} installed, which does not support commands over SSH"), &hint))
 }
 
 /// Whether the cluster would currently agree to start or resume a restore.
@@ -173,9 +178,9 @@ pub(in crate::cli) fn put_back(context: &Context) -> Result<(), Failure> {
         let Ok(Some(member)) = host.facts.membership() else { continue };
         let is_in_run = run.nodes.iter().any(|node| node.name == member.name);
         if is_in_run && host.facts.all("kept").any(|release| release == run.version) {
-            say(&format!("{}: putting back the host's own program", host.target));
+            say(&format!("{}: restoring the previous binary", host.target));
             let step = ["put-back", &host.facts.text("program"), &run.version];
-            shell::run(&host.target, "put back the old program", &step, &[])?;
+            shell::run(&host.target, "restore the previous binary", &step, &[])?;
         }
     }
     Ok(())

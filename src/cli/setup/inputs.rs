@@ -76,7 +76,7 @@ pub(super) fn highest(roles: &[Role]) -> Role {
 
 /// Parses `NAME=HOST,HOST`.
 pub(super) fn site(text: &str) -> Result<Site, String> {
-    let (name, hosts) = text.split_once('=').ok_or("write it as NAME=HOST,HOST")?;
+    let (name, hosts) = text.split_once('=').ok_or("expected NAME=HOST,HOST")?;
     let name: Name = name.trim().parse().map_err(|error| format!("{error}"))?;
     Ok(Site(hosts.split(',').map(|host| (host.trim().to_owned(), name.clone())).collect()))
 }
@@ -87,13 +87,13 @@ pub(super) struct Site(pub(super) Vec<(String, Name)>);
 
 /// Parses `HOST=NAME`.
 pub(super) fn name(text: &str) -> Result<(String, Name), String> {
-    let (host, name) = text.split_once('=').ok_or("write it as HOST=NAME")?;
+    let (host, name) = text.split_once('=').ok_or("expected HOST=NAME")?;
     Ok((host.to_owned(), name.parse().map_err(|error| format!("{error}"))?))
 }
 
 /// Parses `HOST=ADDRESS[:PORT]`.
 pub(super) fn address(text: &str) -> Result<(String, String), String> {
-    let (host, address) = text.split_once('=').ok_or("write it as HOST=ADDRESS or HOST=ADDRESS:PORT")?;
+    let (host, address) = text.split_once('=').ok_or("expected HOST=ADDRESS or HOST=ADDRESS:PORT")?;
     crate::cli::host_port(&with_port(address, 1)).map_err(|error| error.to_string())?;
     Ok((host.to_owned(), address.to_owned()))
 }
@@ -119,7 +119,7 @@ pub(super) fn release_key(given: &str) -> Result<String, Failure> {
     let file = input::expand_home(Path::new(given)).ok().and_then(|path| input::read_secret(&path).ok());
     let key = file.as_deref().unwrap_or(given).lines().map(str::trim).find(is_key);
     key.map(str::to_owned).ok_or_else(|| {
-        Failure::usage("the release key is neither a public key nor a .pub file that can be read")
-            .hint("To create both: postroad update keygen release.key")
+        Failure::usage("the release key must be a public key or a readable .pub file")
+            .hint("To create a key pair: postroad update keygen release.key")
     })
 }

@@ -139,8 +139,8 @@ pub(super) fn plan(
         let configuration = Configuration::parse(&inspected.facts.configuration()).map_err(|why| {
             unfit(
                 inspected,
-                &format!("has an error in its configuration: {why}"),
-                "Correct it, and run this command again",
+                &format!("has an invalid configuration: {why}"),
+                "Fix the configuration and run this command again",
             )
         })?;
         let host = place(desired, inspected, &configuration, &plan, &mut controls)?;
@@ -178,8 +178,11 @@ fn stopped_roster(desired: &DesiredCluster, inspected: &[InspectedHost]) -> Resu
     let Some((_, control)) =
         members.iter().find(|(inspected, member)| inspected.is_named && highest(&member.roles) == Role::Control)
     else {
-        let message = format!("{} belongs to {}, but no control node of it answers", first.target, desired.cluster);
-        return Err(Failure::unreachable(message).hint("Name the hosts of its control nodes too"));
+        let message = format!(
+            "{} belongs to {}, but no control node of that cluster is responding",
+            first.target, desired.cluster
+        );
+        return Err(Failure::unreachable(message).hint("Include the hosts of its control nodes in the command"));
     };
     let enrolled = |(_, member): &(&InspectedHost, Membership)| EnrolledNode {
         name: member.name.to_string(),
@@ -233,9 +236,8 @@ fn check_mentions(desired: &DesiredCluster, plan: &Plan) -> Result<(), Failure> 
     for word in words.chain(desired.addresses.iter().map(|(word, _)| word)) {
         if !plan.hosts.iter().any(|host| is_called(host.target(), Some(&host.name), word)) {
             let hosts = some(plan.hosts.iter().map(|host| host.target().host()));
-            return Err(
-                Failure::usage(format!("{word:?} is none of this command's hosts")).hint(format!("They are {hosts}"))
-            );
+            return Err(Failure::usage(format!("{word:?} is not one of the hosts in this command"))
+                .hint(format!("The hosts are {hosts}")));
         }
     }
     Ok(())
@@ -252,10 +254,10 @@ fn place(
     let target = &inspected.target;
     let facts = &inspected.facts;
     let wipe = "systemctl disable --now postroad && mv /var/lib/postroad /var/lib/postroad.old";
-    let warning = "The data of your projects in /var/lib/postroad/mounts moves too, so keep the moved directory";
+    let warning = "Keep the moved directory, because it contains your projects' data from /var/lib/postroad/mounts";
     let member = facts.membership().map_err(|why| {
-        let hint = format!("If its node is of no use any more, run there: {wipe}. {warning}");
-        unfit(inspected, &format!("may belong to a cluster: {why}"), &hint)
+        let hint = format!("If you no longer need its node, run this on the host: {wipe}. {warning}");
+        unfit(inspected, &format!("may already belong to a cluster: {why}"), &hint)
     })?;
     let roster = plan.roster.clone().unwrap_or_default();
     if let Some(member) = &member {
@@ -263,21 +265,21 @@ fn place(
         if member.fingerprint != roster.fingerprint || is_removed {
             let whose = match (member.cluster == desired.cluster, member.fingerprint == roster.fingerprint) {
                 (_, true) => format!("{}, which has removed it", member.cluster),
-                (true, _) => format!("another cluster that is also called {}", member.cluster),
+                (true, _) => format!("another cluster that is also named {}", member.cluster),
                 _ => format!("the cluster {}", member.cluster),
             };
             let leave = if member.fingerprint == roster.fingerprint { "" } else { "postroad leave; " };
             return Err(Failure::refused(
                 "HOST_OF_OTHER_CLUSTER",
-                format!("{target} is the node {} of {whose}", member.name),
+                format!("{target} is already node {} of {whose}", member.name),
             )
-            .hint(format!("To free the host, run there: {leave}{wipe}. {warning}")));
+            .hint(format!("To reuse the host, run this on it: {leave}{wipe}. {warning}")));
         }
         if member.is_running && !facts.has("active") {
             return Err(unfit(
                 inspected,
-                "runs its node outside systemd",
-                "Stop that node, and run this command again",
+                "runs a node that is not managed by systemd",
+                "Stop that node and run this command again",
             ));
         }
     }
@@ -286,16 +288,16 @@ fn place(
     let chosen = given(&desired.names, target, None).cloned();
     let name = member.as_ref().map(|member| member.name.clone()).or_else(|| chosen.clone());
     let name = name.or_else(|| configuration.get("node.name")?.parse().ok()).or_else(own);
-    let name =
-        name.ok_or_else(|| unfit(inspected, "has a host name that no node can have", &format!("Add {rename}")))?;
+    let name = name
+        .ok_or_else(|| unfit(inspected, "has a host name that is not a valid node name", &format!("Add {rename}")))?;
     let taken = |message: String, hint: String| Err(Failure::refused("HOST_NAME_TAKEN", message).hint(hint));
     if chosen.is_some_and(|chosen| chosen != name) {
-        let hint = if desired.replaces.is_empty() { "Leave out --name" } else { "Name an empty server" };
-        return Err(unfit(inspected, &format!("is the node {name} already, and a node keeps its name"), hint));
+        let hint = if desired.replaces.is_empty() { "Omit --name" } else { "Use an empty server" };
+        return Err(unfit(inspected, &format!("is already node {name}, and nodes cannot be renamed"), hint));
     }
     if let Some(other) = plan.hosts.iter().find(|host| host.name == name) {
-        let message = format!("{} and {target} would both be the node {name}", other.target());
-        return taken(message, format!("Name each host once, or add {rename}"));
+        let message = format!("{} and {target} would both be named {name}", other.target());
+        return taken(message, format!("List each host only once, or add {rename}"));
     }
     let enrolled = roster.node(&name);
     let takes_place = desired.replaces.contains(&name);
@@ -303,7 +305,10 @@ fn place(
         let cluster = &desired.cluster;
         let hint =
             format!("Add {rename}. If this host replaces that node: postroad recover {cluster} --off {name}={target}");
-        return taken(format!("{} has a node {name} already, and {target} is not that node", desired.cluster), hint);
+        return taken(
+            format!("{} already has a node named {name}, and {target} is a different host", desired.cluster),
+            hint,
+        );
     }
     let role = enrolled.map_or(if *controls < VOTERS { Role::Control } else { Role::Node }, |node| node.role);
     let mut host = bare(inspected, name, role);
@@ -377,7 +382,9 @@ fn equip(
     let limits_users = configuration.get("workload.users").is_some_and(|users| !users.is_empty());
     if host.has_workloads && limits_users && configuration.get("workload.engine").is_none() {
         host.notes.push(
-            "no containers, since workload.users would not limit them. To allow them, set workload.engine".to_owned(),
+            "containers are disabled, because workload.users would not restrict them. To allow them, set \
+             workload.engine"
+                .to_owned(),
         );
     } else if host.has_workloads {
         let docker = docker::plan(facts, desired.installs_docker);
@@ -428,14 +435,14 @@ fn ingress(host: &mut Host, edits: &mut Edits, is_running: bool) {
     let facts = &host.inspected.facts;
     let ports = [("http.listen", 80), ("http.listen_tls", 443)];
     let present = ports.map(|(key, _)| edits.configuration.get(key).and_then(|listen| Some(split(&listen)?.1)));
-    let busy = |(_, port): &(&str, u16)| Some(format!("{} listens on port {port}", facts.holder("tcp", *port)?));
+    let busy = |(_, port): &(&str, u16)| Some(format!("{} is using port {port}", facts.holder("tcp", *port)?));
     let is_configured = present.iter().any(Option::is_some);
     if let Some(busy) = ports.iter().find_map(busy)
         && !is_configured
     {
         host.notes.push(format!(
-            "no ingress, since {busy}. To hand the ports over, stop that program or move it to other ports, and run \
-             this command again"
+            "the ingress is disabled, because {busy}. To enable it, stop that program or move it to other ports, and \
+             run this command again"
         ));
         return;
     }
@@ -449,7 +456,7 @@ fn ingress(host: &mut Host, edits: &mut Edits, is_running: bool) {
     let opened = if is_configured { present } else { ports.map(|(_, port)| Some(port)) };
     host.opens.extend(opened.into_iter().flatten().filter(|port| !is_running && facts.holder("tcp", *port).is_none()));
     if host.role == Role::Control && !facts.has("authorities") {
-        host.notes.push("no certificates by ACME until the package ca-certificates is installed".to_owned());
+        host.notes.push("ACME certificates are unavailable until the ca-certificates package is installed".to_owned());
     }
 }
 
@@ -469,13 +476,19 @@ fn give_votes(plan: &mut Plan, controls: usize) {
         return;
     }
     let note = match controls {
-        0 | 1 => "One host is a single point of failure. Three can lose one: postroad node add TARGET TARGET",
-        2 if voters == 1 => {
-            "Only the first of two control nodes votes, since with two votes the cluster would stop when either \
-             fails. A third host gives all three a vote: postroad node add TARGET"
+        0 | 1 => {
+            "A single host is a single point of failure. To survive the loss of a host, add two more: \
+             postroad node add TARGET TARGET"
         }
-        2 => "With two control nodes, the cluster stops when either fails. Add a third: postroad node add TARGET",
-        _ => "Fewer than three control nodes vote, since the host of one was not reached. Add its target here",
+        2 if voters == 1 => {
+            "Only the first of the two control nodes votes, because two voters would lose quorum if either failed. \
+             Add a third host to make all three voters: postroad node add TARGET"
+        }
+        2 => "With two control nodes, the cluster loses quorum if either fails. Add a third: postroad node add TARGET",
+        _ => {
+            "Fewer than three control nodes vote, because the host of one was not reached. Add its SSH target to \
+             this command"
+        }
     };
     plan.notes.push(note.to_owned());
 }

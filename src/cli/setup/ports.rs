@@ -166,29 +166,32 @@ fn judge(ports: &[Port], answers: &[(usize, &str, Reached)]) -> Result<Vec<Strin
         });
         if !probe.with_udp {
             warnings.extend(
-                those(|reached| reached.resolves && !reached.tcp).map(|from| {
-                    format!("{from} does not reach the ingress of {node} at {address}. {}", open(&["tcp"]))
-                }),
+                those(|reached| reached.resolves && !reached.tcp)
+                    .map(|from| format!("{from} cannot reach the ingress of {node} at {address}. {}", open(&["tcp"]))),
             );
         } else if let Some(from) = those(|reached| !reached.resolves) {
-            closed.push(format!("{name}, the address of {node}, is unknown to {from}"));
+            closed.push(format!("{from} cannot resolve {name}, the address of {node}"));
             hints.push(other_address.map_or_else(
-                || format!("Add {name} to the DNS or to /etc/hosts"),
-                |flag| format!("Give an address that the other hosts know, such as {flag}"),
+                || format!("Add {name} to DNS or to /etc/hosts"),
+                |flag| format!("Use an address that the other hosts can resolve, such as {flag}"),
             ));
         } else if let Some(from) = those(|reached| !reached.tcp && !reached.udp) {
-            closed.push(format!("{node} cannot be reached at {address} from {from}, over UDP or TCP"));
+            closed.push(format!("{from} cannot reach {node} at {address} over UDP or TCP"));
             hints.push(open(&["udp", "tcp"]));
-            hints.extend(other_address.map(|flag| format!("If the address is wrong, give another: {flag}")));
+            hints.extend(other_address.map(|flag| format!("If the address is wrong, override it: {flag}")));
         } else {
             for (from, protocol, effect) in [
-                (those(|reached| !reached.udp), "udp", "nodes use TCP, where a lost packet delays all connections"),
-                (those(|reached| !reached.tcp), "tcp", "large transfers cost more CPU time"),
+                (
+                    those(|reached| !reached.udp),
+                    "udp",
+                    "nodes fall back to TCP, where a lost packet delays all connections",
+                ),
+                (those(|reached| !reached.tcp), "tcp", "large transfers use more CPU"),
             ] {
                 warnings.extend(from.map(|from| {
                     let shown = protocol.to_uppercase();
                     let open = open(&[protocol]);
-                    format!("{shown} port {port} of {node} is closed to {from}, so {effect}. {open}")
+                    format!("{shown} port {port} on {node} is not reachable from {from}, so {effect}. {open}")
                 }));
             }
         }

@@ -44,8 +44,10 @@ pub(super) struct Program {
 }
 
 pub(super) fn unusable(what: impl std::fmt::Display, why: impl std::fmt::Display) -> Failure {
-    Failure::failed("RELEASE_UNREADABLE", format!("could not use {what}: {why}"))
-        .hint("--package takes Postroad's Debian package, its tarball, a directory of those, or the program itself")
+    Failure::failed("RELEASE_UNREADABLE", format!("could not use {what}: {why}")).hint(
+        "--package accepts Postroad's Debian package, its tarball, a directory that contains those, or the binary \
+         itself",
+    )
 }
 
 impl Program {
@@ -65,8 +67,8 @@ impl Program {
         let (mut first, mut bytes) = all.remove(0);
         for (mut other, sent) in all {
             if other.version != first.version {
-                let message = format!("{} and {} hold different releases", first.title, other.title);
-                return Err(Failure::usage(message).hint("Give the packages of one release"));
+                let message = format!("{} and {} contain different releases", first.title, other.title);
+                return Err(Failure::usage(message).hint("Use packages of the same release"));
             }
             other.sent = bytes.len()..bytes.len() + sent.len();
             bytes.extend(sent);
@@ -89,7 +91,7 @@ impl Program {
         };
         let unpacked = unpacked.transpose().map_err(unusable)?;
         let program = unpacked.as_ref().unwrap_or(&file);
-        let needs = needs(program).ok_or_else(|| unusable("it holds no program for 64-bit Linux".to_owned()))?;
+        let needs = needs(program).ok_or_else(|| unusable("it does not contain a 64-bit Linux binary".to_owned()))?;
         let title = package.map_or_else(|| format!("postroad {}", version()), |package| package.display().to_string());
         let announced = if package.is_some() { version_in(program) } else { Some(version()) };
         let version = announced.filter(|text| ReleaseVersion::parse(text).is_some()).map(str::to_owned);
@@ -136,7 +138,7 @@ fn files_of(package: &Path) -> Result<Vec<PathBuf>, Failure> {
         }
     }
     if files.is_empty() {
-        return Err(unusable(package.display(), "it has no postroad*.deb and no postroad*.tar.gz"));
+        return Err(unusable(package.display(), "it contains no postroad*.deb or postroad*.tar.gz"));
     }
     files.sort_unstable();
     Ok(files)
@@ -178,7 +180,7 @@ fn unpack(archive: &[u8]) -> Result<Vec<u8>, String> {
         tar.wait_with_output().map_err(|error| error.to_string())
     })?;
     if !output.status.success() {
-        return Err(String::from_utf8_lossy(&output.stderr).lines().next().unwrap_or("tar has failed").to_owned());
+        return Err(String::from_utf8_lossy(&output.stderr).lines().next().unwrap_or("tar failed").to_owned());
     }
     Ok(output.stdout)
 }

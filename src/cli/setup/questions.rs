@@ -15,7 +15,7 @@ fn answer(question: &str) -> Result<String, Failure> {
     let mut line = String::new();
     match write!(io::stderr(), "{question} ").and_then(|()| io::stdin().read_line(&mut line)) {
         Ok(1..) => Ok(line.trim().to_owned()),
-        _ => Err(Failure::refused("NOT_CONFIRMED", "the question got no answer, and nothing was changed")),
+        _ => Err(Failure::refused("NOT_CONFIRMED", "the prompt was not answered; nothing was changed")),
     }
 }
 
@@ -63,15 +63,18 @@ pub(super) fn ask(
     let unplaced =
         names(&|step| matches!(step, Step::Configure(edits) if edits.iter().any(|edit| edit.key == "domain.power")));
     if desired.sites.is_empty() && !unplaced.is_empty() && first.hosts.len() + first.enrolled().count() > 1 {
-        say("\nHosts of one site share power or an uplink, so they may fail together.");
+        say("\nHosts at the same site share power or an uplink, so they can fail together.");
         let mut sites: Vec<&str> = first.enrolled().filter_map(|node| Some(node.site.as_ref()?.as_str())).collect();
         sites.sort_unstable();
         sites.dedup();
         let example = format!("{}={}", sites.first().unwrap_or(&"west"), unplaced[..unplaced.len().min(2)].join(","));
         if !sites.is_empty() {
-            say(&format!("The cluster has the sites {}.", some(sites)));
+            say(&format!("Existing sites: {}.", some(sites)));
         }
-        say(&format!("Name the shared sites of {}, as in {example}, with spaces between them.", some(&unplaced)));
+        say(&format!(
+            "If any of {} share a site, list the sites separated by spaces, as in {example}.",
+            some(&unplaced)
+        ));
         settle("Shared sites [none]:", desired, &replan, |text, desired| {
             for word in text.replace(", ", ",").split_whitespace().filter(|word| *word != "none") {
                 desired.sites.extend(inputs::site(word).map_err(Failure::usage)?.0);
@@ -81,7 +84,8 @@ pub(super) fn ask(
     }
     let lacking = names(&|step| matches!(step, Step::Docker(_)));
     if !lacking.is_empty() {
-        let question = format!("\nSet up Docker and Compose from the distribution on {}? [yes]:", some(lacking));
+        let question =
+            format!("\nInstall Docker and Compose from the distribution's packages on {}? [yes]:", some(lacking));
         settle(&question, desired, &replan, |text, desired| {
             desired.installs_docker = is_yes(text)?;
             Ok(())
@@ -89,7 +93,7 @@ pub(super) fn ask(
     }
     let lacking = names(&|step| *step == Step::Restic);
     if !lacking.is_empty() {
-        let question = format!("\nInstall restic, which backups need, on {}? [yes]:", some(lacking));
+        let question = format!("\nInstall restic (needed for backups) on {}? [yes]:", some(lacking));
         settle(&question, desired, &replan, |text, desired| {
             desired.installs_restic = is_yes(text)?;
             Ok(())

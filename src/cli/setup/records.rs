@@ -50,9 +50,11 @@ impl LocalFiles {
                 None => saved::directory()?.join(format!("{cluster}.authority")),
             };
         if needs_authority && !founds && !authority.exists() {
-            let message =
-                format!("control nodes get their vote from the authority, and there is no {}", authority.display());
-            return Err(Failure::failed("AUTHORITY_UNREADABLE", message).hint("Name its file with --authority"));
+            let message = format!(
+                "promoting control nodes requires the authority file, but {} does not exist",
+                authority.display()
+            );
+            return Err(Failure::failed("AUTHORITY_UNREADABLE", message).hint("Pass the file with --authority"));
         }
         let mut hosts = before.as_ref().map(|before| before.hosts.clone()).unwrap_or_default();
         if founds {
@@ -62,10 +64,12 @@ impl LocalFiles {
                     .any(|inspected| inspected.target == host.target && inspected.facts.membership() == Ok(None))
             };
             if let Some(lost) = hosts.iter().find(|host| !is_empty(host)) {
-                let message =
-                    format!("the context {cluster} exists, and its host {} may still run a cluster", lost.target);
+                let message = format!(
+                    "context {cluster} already exists, and its host {} may still be running a cluster",
+                    lost.target
+                );
                 let hint = format!(
-                    "Choose another name. If that cluster is gone, move {} away, and run: \
+                    "Choose another name. If that cluster no longer exists, move {} away and run: \
                      postroad context remove {cluster}",
                     quoted_path(&authority)
                 );
@@ -107,14 +111,16 @@ impl LocalFiles {
         let mut lines = Vec::new();
         let authority = self.authority.display();
         if let Some(aside) = &self.aside {
-            lines.push(format!("keep the authority of the earlier cluster of this name as {}", aside.display()));
+            lines.push(format!("move the authority of the previous cluster with this name to {}", aside.display()));
         }
         if self.founds && (self.aside.is_some() || !self.authority.exists()) {
-            lines.push(format!("create the authority (the root key), which no host gets: {authority}"));
+            lines.push(format!(
+                "create the authority (the cluster's root CA), which is never copied to a host: {authority}"
+            ));
         } else if self.needs_authority {
-            lines.push(format!("open the authority in {authority}; no host gets it"));
+            lines.push(format!("decrypt the authority in {authority}, which is never copied to a host"));
         }
-        let effect = if self.becomes_current() { ", so that later commands go to these hosts" } else { "" };
+        let effect = if self.becomes_current() { ", so that later commands use these hosts" } else { "" };
         lines.extend(self.changed().map(|after| format!("save the context {}{effect}", after.name)));
         lines
     }
@@ -141,8 +147,8 @@ impl LocalFiles {
         }
         let authority = remote::open_or_create(cluster, &self.authority, passphrase)?;
         if plan.roster.as_ref().is_some_and(|roster| roster.fingerprint != authority.fingerprint().to_string()) {
-            let message = format!("{path} is the authority of another cluster that is also called {cluster}");
-            return Err(Failure::refused("AUTHORITY_EXISTS", message).hint("Name the right file with --authority"));
+            let message = format!("{path} is the authority of a different cluster that is also named {cluster}");
+            return Err(Failure::refused("AUTHORITY_EXISTS", message).hint("Pass the correct file with --authority"));
         }
         Ok(Some(authority))
     }

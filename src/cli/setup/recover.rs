@@ -129,7 +129,7 @@ impl Command {
             after.hosts.retain(|host| !recovery.vacant.contains(&host.node));
         }
 
-        let mut lines = vec![String::new(), context.style.heading(format!("The recovery of {cluster}"))];
+        let mut lines = vec![String::new(), context.style.heading(format!("Recovery plan for {cluster}"))];
         for sentence in recovery.describe(&view).into_iter().chain(shared_settings.describe()) {
             lines.extend(wrap("  - ", &sentence));
         }
@@ -226,11 +226,12 @@ impl Command {
                 let node = &host.node;
                 let target = &host.target;
                 let hint = format!(
-                    "Switch it off. If you have reinstalled it: --off {node}={target}. If another machine has its \
-                     address now: postroad context remove {} {node}",
+                    "Power it off.\n\
+                     If you reinstalled it, use: --off {node}={target}\n\
+                     If another machine now has its address: postroad context remove {} {node}",
                     self.cluster
                 );
-                return Err(plan::refused(format!("{target} answers over ssh, so {node} is not off"), hint));
+                return Err(plan::refused(format!("{node} is not powered off: {target} responds over SSH"), hint));
             }
         }
         inspected
@@ -248,7 +249,7 @@ impl Command {
         let cluster = &self.cluster;
         let is_complete = outcomes.iter().all(|outcome| outcome.obstacle.is_none());
         let summary = if !is_complete {
-            "is recovered, but not all of its workloads run"
+            "is recovered, but some workloads are not running"
         } else if remaining.dns.problems.is_empty() {
             "is recovered"
         } else {
@@ -265,15 +266,18 @@ impl Command {
         parts.extend(remaining.dns.describe());
         if !remaining.settings.is_empty() {
             parts.push(format!(
-                "Host settings are not in the backups, and were not restored. If the lost hosts had these, add them \
-                 again:\n  - {}\nAfter you edit {PATH} on a host, run there: postroad node reload",
+                "Host settings were not restored, because backups do not include them. If the lost hosts had any of \
+                 these, add them again:\n\
+                 \x20 - {}\n\
+                 After you edit {PATH} on a host, run this there: postroad node reload",
                 remaining.settings.join("\n  - ")
             ));
         }
         if let Some(first) = recovery.vacant.first() {
             warnings.push(format!(
-                "these nodes have no host: {}. Take them out of your DNS records. To give one a host: postroad recover \
-                 {cluster} --off {first}=TARGET; to give it up: postroad node remove {first} --force",
+                "these nodes have no host: {}. Remove them from your DNS records.\n\
+                 To replace a host: postroad recover {cluster} --off {first}=TARGET\n\
+                 To remove the node instead: postroad node remove {first} --force",
                 list(&recovery.vacant)
             ));
         }
@@ -328,7 +332,7 @@ fn declare_off(client: &Client, recovery: &RecoveryPlan) -> Result<(), Failure> 
     if recovery.declared.is_empty() {
         return Ok(());
     }
-    say(&format!("declaring off: {}", list(&recovery.declared)));
+    say(&format!("marking as powered off: {}", list(&recovery.declared)));
     let began = Instant::now();
     patiently(|| {
         // `control recover` has already removed the control nodes that nothing depended on.
@@ -360,7 +364,7 @@ fn finish_restore(client: &Client, plan: &Plan) -> Option<String> {
     }
     if report.returning.is_empty() && report.findings.is_empty() {
         let failure = client.send(endpoint::RESTORE_ACCEPT.request()).err()?;
-        return Some(format!("the report of the restore is not accepted: {}", failure.message));
+        return Some(format!("could not accept the restore report: {}", failure.message));
     }
     let restored = plan.hosts.iter().find(|host| host.steps.contains(&Step::Restore));
     if let Some(address) = restored.and_then(|host| host.address.clone()) {
@@ -373,5 +377,5 @@ fn finish_restore(client: &Client, plan: &Plan) -> Option<String> {
             }
         }
     }
-    Some("read what was changed after the backup, and accept that: postroad control restore-report".to_owned())
+    Some("review and accept the changes that were made after the backup: postroad control restore-report".to_owned())
 }

@@ -23,18 +23,21 @@ fn is_packaged(facts: &Facts) -> bool {
 }
 
 pub(super) fn lacking(why: &str) -> String {
-    format!("no backups, since {why}. Install restic 0.12.1 or later at any time: https://restic.net")
+    format!(
+        "backups are unavailable, because {why}. You can install restic 0.12.1 or later at any time: \
+         https://restic.net"
+    )
 }
 
 pub(super) fn plan(facts: &Facts, may_install: bool) -> Restic {
     if facts.version("restic").is_some_and(|version| version < OLDEST) {
-        Restic::Lacking(lacking("its restic is too old"))
+        Restic::Lacking(lacking("the installed restic is too old"))
     } else if facts.has("restic") {
         Restic::Present
     } else if may_install && is_packaged(facts) {
         Restic::Install
     } else {
-        Restic::Lacking(lacking("restic is missing"))
+        Restic::Lacking(lacking("restic is not installed"))
     }
 }
 
@@ -44,7 +47,7 @@ mod tests {
 
     #[test]
     fn restic_is_installed_where_it_is_missing_and_the_package_is_new_enough() {
-        let missing = || Restic::Lacking(lacking("restic is missing"));
+        let missing = || Restic::Lacking(lacking("restic is not installed"));
         for (system, has, may_install, expected) in [
             ("debian 12", "", true, Restic::Install),
             ("ubuntu 22.04", "", true, Restic::Install),
@@ -52,7 +55,12 @@ mod tests {
             ("debian 11", "", true, missing()),
             ("rhel 9.4", "", true, missing()),
             ("rhel 9.4", "restic restic 0.14.0 compiled with go1.19.8 on linux/amd64", true, Restic::Present),
-            ("debian 11", "restic restic 0.11.0 compiled", true, Restic::Lacking(lacking("its restic is too old"))),
+            (
+                "debian 11",
+                "restic restic 0.11.0 compiled",
+                true,
+                Restic::Lacking(lacking("the installed restic is too old")),
+            ),
         ] {
             let lines = format!(";distribution {};{has}", system.replace(' ', ";release "));
             assert_eq!(plan(&Facts::parse(&lines.replace(';', "\n@postroad ")), may_install), expected, "{lines}");

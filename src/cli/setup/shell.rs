@@ -20,7 +20,7 @@ const AT_ONCE: usize = 8;
 /// shell closes its copy of stdout, so that the reader sees EOF when the command exits.
 const FEED: &str = "exec 3<&0 4<&2 2>/dev/null; { cat <&4; exec cat <&3; } | \"$@\" & exec >&-; wait $!";
 
-pub(super) const AGAIN: &str = "Run the same command again: it goes on from here";
+pub(super) const AGAIN: &str = "Run the same command again to resume";
 
 /// Prints a progress line for the operator.
 pub(super) fn say(text: &str) {
@@ -53,8 +53,8 @@ pub(super) fn look(target: &Target, program: &Program, is_named: bool) -> Result
     words.extend(program.all().filter_map(|program| program.loader.as_deref()));
     let needs_root = |message: String| {
         Failure::refused("HOST_NEEDS_ROOT", message).hint(
-            "Log in as root, or as a user whom sudo lets run any command. Type its password at a terminal, or else put \
-             \"USER ALL=(root) NOPASSWD: ALL\" into /etc/sudoers.d/zz-postroad there",
+            "Log in as root, or as a user with full sudo access. Enter the sudo password on a terminal, or add \
+             \"USER ALL=(root) NOPASSWD: ALL\" to /etc/sudoers.d/zz-postroad on the host",
         )
     };
     let mut output = finish(target, spawn_as_root(target, &words)?, &[])?;
@@ -64,10 +64,10 @@ pub(super) fn look(target: &Target, program: &Program, is_named: bool) -> Result
     let facts = Facts::parse(&String::from_utf8_lossy(&output.stdout));
     if facts.text("uid") != "0" {
         let why = last_words(&output.stderr);
-        return Err(needs_root(format!("the login {target} cannot run commands as root: {why}")));
+        return Err(needs_root(format!("{target} cannot run commands as root: {why}")));
     }
     if !facts.has("end") {
-        return Err(failed(target, "look at the host", &output.stderr));
+        return Err(failed(target, "inspect the host", &output.stderr));
     }
     Ok(InspectedHost { target: target.clone(), dialled: target.host_name()?, is_named, facts })
 }
@@ -83,7 +83,9 @@ pub(super) fn password_notes(inspected: &[InspectedHost]) -> Vec<String> {
     let mut notes = Vec::new();
     for (advice, hosts) in hosts_by_advice {
         let hosts = some(hosts);
-        notes.push(format!("{hosts}: later commands need a terminal for sudo's password too, unless you {advice}"));
+        notes.push(format!(
+            "{hosts}: later commands will also need a terminal for the sudo password, unless you {advice}"
+        ));
     }
     notes
 }
@@ -146,9 +148,9 @@ pub(super) fn failed(target: &Target, what: &str, stderr: &[u8]) -> Failure {
     let text = String::from_utf8_lossy(stderr);
     let lines: Vec<_> = text.lines().filter(|line| !line.trim().is_empty()).map(plain_line).collect();
     let reason = lines[lines.len().saturating_sub(LINES)..].join("\n  ");
-    let reason = if reason.is_empty() { "the command was ended, and gave no reason" } else { &reason };
+    let reason = if reason.is_empty() { "the command was terminated without an error message" } else { &reason };
     Failure::failed("SETUP_FAILED", format!("could not {what} on {target}:\n  {reason}"))
-        .hint("Remove the cause, and run the same command again: it goes on from here")
+        .hint("Fix the problem, and run the same command again to resume")
 }
 
 fn spawn(target: &Target, mut command: Command) -> Result<Child, Failure> {

@@ -51,12 +51,12 @@ fn describe(desired: &DesiredCluster, host: &Host, step: &Step) -> String {
     match step {
         Step::Program if program.is_debian_package => format!("install {} with apt", program.title),
         Step::Program => {
-            let replaced = if facts.text("program") == host.program { ", in place of the one there" } else { "" };
+            let replaced = if facts.text("program") == host.program { ", replacing the existing binary" } else { "" };
             format!("install {} as {}{replaced}", program.title, host.program)
         }
         Step::Docker(packages) if packages.is_empty() => "start Docker, now and at boot".to_owned(),
-        Step::Docker(packages) => format!("install the packages {} and what they need", packages.join(", ")),
-        Step::Restic => "install the package restic, for backups".to_owned(),
+        Step::Docker(packages) => format!("install the packages {} and their dependencies", packages.join(", ")),
+        Step::Restic => "install the restic package, for backups".to_owned(),
         Step::Configure(edits) => {
             let mut lines = vec![format!("set in {}:", configuration::PATH)];
             for edit in edits.iter().map(ToString::to_string) {
@@ -69,18 +69,18 @@ fn describe(desired: &DesiredCluster, host: &Host, step: &Step) -> String {
         }
         Step::Found => format!("create the cluster {} in /var/lib/postroad", desired.cluster),
         Step::Join { .. } => format!("join {}, with its data in /var/lib/postroad", desired.cluster),
-        Step::TakePlace => "take the lost host's place, with its name, role, links and workloads".to_owned(),
-        Step::Restore => format!("restore {} in /var/lib/postroad, in the lost host's place", desired.cluster),
+        Step::TakePlace => "replace the lost host, taking over its name, role, links and workloads".to_owned(),
+        Step::Restore => format!("restore {} in /var/lib/postroad, replacing the lost host", desired.cluster),
         Step::Start => format!("{units}, and start the node{user}, now and at boot"),
-        Step::Restart => format!("{units}, and restart the node{user}: its connections are reset"),
-        Step::Reload => "reload the node: its connections stay open".to_owned(),
-        Step::Vote => "give it a vote, and the right to issue certificates".to_owned(),
+        Step::Restart => format!("{units}, and restart the node{user}, which resets its connections"),
+        Step::Reload => "reload the node, which keeps its connections open".to_owned(),
+        Step::Vote => "promote it, so that it can vote and issue certificates".to_owned(),
     }
 }
 
 /// Formats the plan. `here` lists the actions on the operator's machine.
 pub(super) fn plan(desired: &DesiredCluster, plan: &Plan, here: &[String], style: Style) -> String {
-    let mut parts = vec![style.heading(format!("The plan for {}", desired.cluster)), table(plan, style)];
+    let mut parts = vec![style.heading(format!("Plan for {}", desired.cluster)), table(plan, style)];
     let mut list = |title: String, items: &[String]| {
         if !items.is_empty() {
             let lines = items
@@ -113,26 +113,27 @@ pub(super) fn plan(desired: &DesiredCluster, plan: &Plan, here: &[String], style
     list("On this machine:".to_owned(), here);
     let mut notes = notes(plan);
     if ports::are_checked(plan) {
-        notes.push("Before any host joins, the hosts try each other's ports. No firewall is changed".to_owned());
+        notes.push("The hosts test each other's ports before any of them joins. Firewalls are not changed".to_owned());
     }
     let gains_workloads =
         |host: &Host| host.is_new() || host.edits().iter().any(|edit| edit.key.starts_with("workload."));
     if plan.named().any(|host| host.has_workloads && gains_workloads(host)) {
-        notes.push("Whoever administers the cluster can run any program as root on these hosts".to_owned());
+        notes.push("Anyone who administers the cluster can run any program as root on these hosts".to_owned());
     }
     let with = |fact: &str| {
         let hosts = plan.named().filter(|host| host.is_new() && host.has_workloads && host.inspected.facts.has(fact));
         Some(some(hosts.map(|host| host.name.as_str()))).filter(|names| !names.is_empty())
     };
     notes.extend(with("ufw").map(|hosts| {
-        format!(
-            "{hosts}: ufw does not guard the ports that Docker publishes. In a Compose file, bind them to 127.0.0.1"
-        )
+        format!("{hosts}: ports that Docker publishes bypass ufw. Bind them to 127.0.0.1 in your Compose files")
     }));
     notes.extend(with("selinux").map(|hosts| {
-        format!("{hosts}: no test has run with SELinux. It may deny containers a bind mount without z or Z")
+        format!(
+            "{hosts}: Postroad has not been tested with SELinux, which may deny containers access to bind mounts \
+             without z or Z"
+        )
     }));
-    list("Good to know:".to_owned(), &notes);
+    list("Notes:".to_owned(), &notes);
     parts.join("\n\n") + "\n"
 }
 
@@ -152,7 +153,9 @@ pub(super) fn notes(plan: &Plan) -> Vec<String> {
         if firewall::is_present(facts) && host.is_new() && !ports::are_checked(plan) && !web.is_empty() {
             let name = host.name.as_str();
             let open = firewall::advice(name, Some(facts), &web);
-            notes.push(format!("{name} has a firewall, and no other host to try its ingress from. {open}"));
+            notes.push(format!(
+                "{name} has a firewall, and there is no other host from which to test its ingress. {open}"
+            ));
         }
     }
     notes.extend(plan.notes.iter().cloned());

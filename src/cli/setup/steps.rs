@@ -87,7 +87,7 @@ impl PlanExecutor<'_> {
         }
         let failure = self.take(host, &Step::Restic).err()?;
         say(&failure.message);
-        Some(format!("{}: {}", host.name, restic::lacking("its package manager could not install restic")))
+        Some(format!("{}: {}", host.name, restic::lacking("the package manager could not install restic")))
     }
 
     pub(super) fn complete(&self) -> Result<(), Failure> {
@@ -100,7 +100,7 @@ impl PlanExecutor<'_> {
         self.in_turn(is_join)?;
         self.on_all(|host, step| *step == Step::Start && joins(host))?;
         self.in_turn(|step| *step == Step::Vote)?;
-        say("waiting until all nodes are ready");
+        say("waiting for all nodes to become ready");
         patiently(|| self.check_ready())
     }
 
@@ -126,11 +126,11 @@ impl PlanExecutor<'_> {
         let authority = || self.authority.ok_or_else(|| Failure::usage("this step needs --authority"));
         match step {
             Step::Program => {
-                begin("installing the program");
+                begin("installing the binary");
                 host_program::install(target, fitness::choose_program(&host.inspected, self.program)?, self.bytes)?;
             }
             Step::Docker(packages) => {
-                begin(if packages.is_empty() { "starting Docker" } else { "installing Docker's packages" });
+                begin(if packages.is_empty() { "starting Docker" } else { "installing Docker" });
                 shell::run(target, "set up Docker", &[&["docker"], &packages[..]].concat(), &[])?;
             }
             Step::Restic => {
@@ -164,7 +164,7 @@ impl PlanExecutor<'_> {
                 shell::run(target, "reload the node", &["reload", program], &[])?;
             }
             Step::Vote => {
-                begin("giving it a vote");
+                begin("promoting it to a voter");
                 let client = Client::over_ssh(vec![target.clone()]);
                 let authority = authority()?;
                 patiently(|| control::promote_with(&client, name.as_str(), authority))?;
@@ -216,9 +216,9 @@ impl PlanExecutor<'_> {
             let engine = engines.hosts.iter().find(|engine| engine.node == name).map(|engine| &engine.engine.problem);
             let is_ready = |state| matches!(state, RelayState::Ready | RelayState::Draining);
             let lacks = match engine {
-                _ if !node.is_some_and(|node| node.is_alive) => "it does not report to the control nodes".to_owned(),
+                _ if !node.is_some_and(|node| node.is_alive) => "it is not reporting to the control nodes".to_owned(),
                 _ if host.steps.contains(&Step::Vote) && !node.is_some_and(|node| node.is_promoted) => {
-                    "it does not vote".to_owned()
+                    "it is not a voter".to_owned()
                 }
                 _ if host.role != Role::Node && !relay.is_some_and(|relay| is_ready(relay.state)) => {
                     format!("its relay is not ready: {}", relay.map_or("it is unknown", |relay| &relay.reason))
@@ -227,7 +227,7 @@ impl PlanExecutor<'_> {
                 Some(Some(problem)) if host.has_engine => problem.clone(),
                 _ => continue,
             };
-            let hint = format!("For its log: journalctl -u postroad, on {}. {AGAIN}", host.target());
+            let hint = format!("Check its log on {}: journalctl -u postroad. {AGAIN}", host.target());
             let message = format!("{name} is not ready: {}", cleaned(&lacks, 400));
             return Err(Failure::new(Kind::TimedOut, "SETUP_NOT_READY", message).hint(hint));
         }
@@ -238,7 +238,7 @@ impl PlanExecutor<'_> {
 /// Reads the file again, because a package or the operator may have written it since the plan was made.
 pub(super) fn read_configuration(target: &Target, what: &str) -> Result<Configuration, Failure> {
     let present = shell::run(target, what, &["read"], &[])?;
-    let present = present.bytes("configuration").ok_or_else(|| "the present file did not arrive".to_owned());
+    let present = present.bytes("configuration").ok_or_else(|| "could not read the current file".to_owned());
     let present = present.and_then(|bytes| Configuration::parse(&bytes));
     present.map_err(|why| shell::failed(target, what, why.as_bytes()))
 }

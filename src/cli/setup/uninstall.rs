@@ -34,11 +34,11 @@ use super::{
 };
 use crate::cli::{Context, confirm_by, contexts::saved, passphrase};
 
-const ENDS: &str =
-    "The cluster ends, with its ingress, links, balancers, secrets, certificates, alerts and backup runs.";
+const ENDS: &str = "The cluster is destroyed, including its ingress, links, balancers, secrets, certificates, alerts \
+                    and scheduled backups.";
 
-const STAYS: &str = "No volume, no copy of data and no backup is deleted. Docker, /etc/postroad, and the data \
-                     directory with its mounts/ stay on each host.";
+const STAYS: &str = "No volumes, data copies or backups are deleted. Docker, /etc/postroad and the data directory \
+                     with its mounts/ remain on each host.";
 
 /// Remove Postroad from all hosts of a cluster, and hand its projects to Compose
 #[derive(Debug, Args)]
@@ -64,7 +64,7 @@ impl Command {
     pub fn run(&self, _context: &Context) -> Result<Output, Failure> {
         let name = &self.cluster;
         let saved = saved::named(name.as_str())?;
-        say(&format!("looking at {}", plural(saved.hosts.len() as u64, "host")));
+        say(&format!("inspecting {}", plural(saved.hosts.len() as u64, "host")));
         if passphrase::is_interactive() {
             // Log in to one host at a time, so that the prompts are not interleaved.
             for host in &saved.hosts {
@@ -77,7 +77,7 @@ impl Command {
         let cluster = client.as_ref().map(ask).transpose()?;
         let plan = plan::plan(&hosts, cluster.as_ref())?;
         show(name, &hosts, &plan);
-        confirm_by(name.as_str(), self.yes, &format!("{name} ends as the plan says, which cannot be undone"))?;
+        confirm_by(name.as_str(), self.yes, &format!("{name} will be uninstalled as planned, which cannot be undone"))?;
 
         if let Some(client) = &client {
             write_projects(client, &hosts, &plan)?;
@@ -89,18 +89,18 @@ impl Command {
         let removed = on_all(&hosts, "removing Postroad", "remove Postroad", "remove")?;
         saved::remove(name)?;
 
-        let mut lines = vec![format!("{name} is uninstalled")];
+        let mut lines = vec![format!("uninstalled {name}")];
         let mut projects = Vec::new();
         for (project, directory) in plan.projects.iter().zip(&directories) {
             let node = &project.host.node;
-            lines.push(format!("{} runs on {node}: cd {} && docker compose ps", project.name, quoted(directory)));
+            lines.push(format!("{} is running on {node}: cd {} && docker compose ps", project.name, quoted(directory)));
             projects.push(json!({ "name": project.name, "node": node, "directory": directory }));
         }
-        lines.push("Do not delete a host's data directory while you need its mounts/ or exported/.".to_owned());
+        lines.push("Do not delete a host's data directory while you still need its mounts/ or exported/.".to_owned());
         let mut warnings = Vec::new();
         for (host, facts) in hosts.iter().zip(&removed) {
             if facts.has("balancer") {
-                warnings.push(format!("{} keeps the program for its database balancer", host.node));
+                warnings.push(format!("the binary was kept on {}, because its database balancer needs it", host.node));
             }
         }
         Ok(Output::new(json!({ "cluster": name, "projects": projects }), lines.join("\n")).warn(warnings))
@@ -124,7 +124,7 @@ fn on_all(hosts: &[Host], doing: &str, what: &str, step: &str) -> Result<Vec<Fac
 
 fn look(known: &saved::Host) -> Result<Host, Failure> {
     let facts = shell::look(&known.target, &Program::default(), true)?.facts;
-    let progress = run_step(&known.target, "look at the host", &["look"])?;
+    let progress = run_step(&known.target, "inspect the host", &["look"])?;
     // The inspection also fails for a node that has left. Unlike such a node, a broken node still has its service.
     let member = facts.membership().ok().flatten();
     Ok(Host {
@@ -144,9 +144,9 @@ fn with_way_out(failure: Failure, cluster: &Name, node: &Name) -> Failure {
         return failure;
     }
     failure.hint(format!(
-        "Every host must answer, or a project could run twice. If {node} is lost, switch it off for good, and run: \
-         postroad node remove {node} --force. If other nodes are uninstalled already: postroad context remove \
-         {cluster} {node}"
+        "Every host must be reachable, or a project could end up running twice.\n\
+         If {node} is lost, power it off permanently and run: postroad node remove {node} --force\n\
+         If other nodes are already uninstalled: postroad context remove {cluster} {node}"
     ))
 }
 
@@ -154,8 +154,10 @@ fn control_client(hosts: &[Host]) -> Result<Client, Failure> {
     let controls = hosts.iter().filter(|host| host.is_control && host.is_running);
     let targets: Vec<Target> = controls.map(|host| host.target.clone()).collect();
     if targets.is_empty() {
-        return Err(Failure::unreachable("no control node of the context runs, so no workload can be handed over")
-            .hint("Start them: systemctl start postroad, on each"));
+        return Err(Failure::unreachable(
+            "cannot hand over the workloads, because no control node in the context is running",
+        )
+        .hint("Run this on each control node: systemctl start postroad"));
     }
     Ok(Client::over_ssh(targets))
 }
@@ -173,8 +175,8 @@ fn ask(client: &Client) -> Result<Cluster, Failure> {
 
 fn show(cluster: &Name, hosts: &[Host], plan: &Plan<'_>) {
     let nodes = some(hosts.iter().map(|host| host.node.as_str()));
-    let removal = format!("The node's keys, its units and the program are removed from {nodes}.");
-    let context = format!("The context {cluster} is removed from this machine. The authority's file stays.");
+    let removal = format!("The node keys, the systemd units and the binary are removed from {nodes}.");
+    let context = format!("The context {cluster} is removed from this machine. The authority file is kept.");
     let mut lines = vec![format!("\nPlan for {cluster}:")];
     for sentence in plan.fates.iter().map(String::as_str).chain([ENDS, removal.as_str(), STAYS, context.as_str()]) {
         lines.extend(wrap("  - ", sentence));
@@ -188,7 +190,7 @@ fn write_projects(client: &Client, hosts: &[Host], plan: &Plan<'_>) -> Result<()
     for host in hosts {
         for name in &host.marks {
             if !plan.projects.iter().any(|project| project.name == name && project.host.target == host.target) {
-                run_step(&host.target, "remove an outdated mark", &["unmark", name.as_str()])?;
+                run_step(&host.target, "remove an outdated marker", &["unmark", name.as_str()])?;
             }
         }
     }
@@ -215,10 +217,10 @@ fn give_back(client: &Client, plan: &Plan<'_>) -> Result<(), Failure> {
         }
     }
     for workload in &plan.given_back {
-        say(&format!("{}: giving its original back", workload.name));
+        say(&format!("{}: switching back to its original container", workload.name));
         let (is_removed, _) = wait::give_back(client, workload, &mut |reason| say(&format!("waiting: {reason}")))?;
         if !is_removed {
-            return Err(overdue(workload, "is not given back yet"));
+            return Err(overdue(workload, "has not switched back to its original container yet"));
         }
     }
     Ok(())
@@ -239,7 +241,7 @@ fn stop(client: &Client, plan: &Plan<'_>) -> Result<(), Failure> {
             && let Some(status) = data::status(&waited.workload)
             && (status.change.is_some() || status.owner != project.host.node.as_str())
         {
-            let message = format!("the data of {name} has begun to move since the plan was made");
+            let message = format!("the data of {name} started moving after the plan was created");
             let hint = format!("Start it: postroad workload start {name}. {AGAIN}");
             return Err(Failure::refused(code::DATA_IN_THE_WAY.as_str(), message).hint(hint));
         }
@@ -249,7 +251,8 @@ fn stop(client: &Client, plan: &Plan<'_>) -> Result<(), Failure> {
 
 fn overdue(workload: &Workload, why: &str) -> Failure {
     let name = &workload.name;
-    Failure::timed_out(format!("{name} {why}")).hint(format!("See why: postroad workload show {name}. {AGAIN}"))
+    Failure::timed_out(format!("{name} {why}"))
+        .hint(format!("To find the cause: postroad workload show {name}. {AGAIN}"))
 }
 
 /// Starts a project under Compose, and returns the directory that contains its files.

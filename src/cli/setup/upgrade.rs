@@ -89,11 +89,11 @@ impl Command {
     /// Fails if a node has no reachable and suitable host, the plan is not confirmed, or the update fails.
     pub fn run(&self, context: &Context) -> Result<Output, Failure> {
         let Some(hosts) = context.route()?.hosts() else {
-            return Err(Failure::usage("an upgrade reaches the hosts over ssh, and this command has no context")
-                .hint("Name one with --context, or add one: postroad context add NAME TARGET"));
+            return Err(Failure::usage("upgrade needs a context, because it connects to the hosts over SSH")
+                .hint("Select one with --context, or add one: postroad context add NAME TARGET"));
         };
         let (programs, bytes) = Program::read_all(&self.package)?;
-        let release = programs.version.as_deref().ok_or_else(|| unusable(&programs.title, "it names no release"))?;
+        let release = programs.version.as_deref().ok_or_else(|| unusable(&programs.title, "its release is unknown"))?;
         let inspected = host_program::look(&hosts.targets(), &programs);
         host_program::check_connects(&inspected)?;
         let (status, _) = context.call(endpoint::UPDATE_PAGE.request())?;
@@ -106,7 +106,7 @@ impl Command {
         let changes = update != Update::Nothing || planned.describe().is_some();
         if changes {
             say(&describe(&members, update, &planned, status.run.as_ref(), release, context.style));
-            confirm(self.yes, "the hosts will be changed as the plan says")?;
+            confirm(self.yes, "the changes in this plan will be applied to the hosts")?;
         }
 
         let followed = match update {
@@ -124,12 +124,12 @@ impl Command {
         let replaced = replacements(&members, &left, &programs, release);
         replaced.carry_out(&bytes)?;
         if !left.is_empty() {
-            let hint = format!("{AGAIN}. For the reasons: postroad update status");
-            return Err(Failure::failed("UPDATE_FAILED", format!("the update has left out {}", some(&left))).hint(hint));
+            let hint = format!("{AGAIN}. For details: postroad update status");
+            return Err(Failure::failed("UPDATE_FAILED", format!("the update skipped {}", some(&left))).hint(hint));
         }
 
         let nodes: Vec<&str> = members.all.iter().map(|member| member.name).collect();
-        let outcome = if changes { "Upgraded to" } else { "Nothing had to be changed for" };
+        let outcome = if changes { "Upgraded to" } else { "No changes were needed for" };
         let mut human = format!("{outcome} {release}: {}", some(&nodes));
         let mut warnings = Vec::new();
         if let Some(output) = followed {
@@ -150,7 +150,7 @@ fn choose_update(latest: Option<&RunStatus>, members: &Members<'_>, release: &st
         return Ok(Update::Resume);
     }
     if run.is_active() {
-        let hint = "Wait for its end: postroad update status --follow";
+        let hint = "Wait for it to finish: postroad update status --follow";
         return Err(Refusal::new(code::UPDATE_UNDER_WAY, format!("the {}", run.summary()), hint).into());
     }
     Ok(needed)
@@ -181,11 +181,14 @@ fn describe(
     match update {
         Update::Start => {
             let reloaded = some(members.trusting().iter().map(|member| member.name));
-            steps.push(format!("reload {reloaded} in turn, to trust a key that exists only for this upgrade"));
+            steps.push(format!("reload {reloaded} one at a time, to trust a temporary signing key for this upgrade"));
             let outdated = some(members.outdated().map(|member| member.name));
-            steps.push(format!("update {outdated}: relays first, control nodes last, and the first node is observed"));
+            steps.push(format!(
+                "update {outdated}: relays first and control nodes last, with an observation period after the first \
+                 node"
+            ));
         }
-        Update::Resume => steps.push("continue the update that has begun".to_owned()),
+        Update::Resume => steps.push("resume the update that is in progress".to_owned()),
         Update::Nothing => {}
     }
     steps.extend(replacements.describe());
@@ -198,12 +201,12 @@ fn describe(
         && run.can_restore
         && run.version != release
     {
-        notes.push(format!("The {} can no longer be undone afterwards", run.title()));
+        notes.push(format!("After this upgrade, the {} can no longer be undone", run.title()));
     }
     notes.extend(replacements.notes.iter().chain(&members.notes).cloned());
-    let mut lines = vec![String::new(), style.heading(format!("The plan for the upgrade to {release}")), String::new()];
+    let mut lines = vec![String::new(), style.heading(format!("Plan for the upgrade to {release}")), String::new()];
     lines.push(table.render_whole(style).trim_end().to_owned());
-    for (title, items) in [("Steps:", steps), ("Good to know:", notes)] {
+    for (title, items) in [("Steps:", steps), ("Notes:", notes)] {
         if !items.is_empty() {
             lines.extend([String::new(), style.heading(title)]);
             lines.extend(items.iter().flat_map(|item| wrap("  - ", item)));
@@ -224,7 +227,7 @@ fn start(context: &Context, members: &Members<'_>, programs: &Program, bytes: &[
     let release = OwnRelease::sign(&archives)?;
     let trusting = members.trusting();
     for member in &trusting {
-        say(&format!("{}: trusting this upgrade's key", member.name));
+        say(&format!("{}: adding the temporary signing key", member.name));
         trust(member, &release.public_key)?;
         patiently(|| release.check_accepted(context, member.name)).map_err(|failure| failure.hint(AGAIN))?;
         if member.role != Role::Node {
@@ -234,14 +237,14 @@ fn start(context: &Context, members: &Members<'_>, programs: &Program, bytes: &[
     }
     let controls = trusting.iter().filter(|member| member.role == Role::Control);
     let through = context.through(controls.map(|member| member.host.target.clone()).collect());
-    say("starting the update. If this command ends early, run it again to finish the hosts");
+    say("starting the update. If this command is interrupted, run it again to finish upgrading the hosts");
     release.install(&through)
 }
 
 /// Reloads the node with an additional key. Its configuration file is left unchanged, so the next reload drops the key.
 fn trust(member: &Member<'_>, key: &str) -> Result<(), Failure> {
     let target = &member.host.target;
-    let what = "have the node trust a key";
+    let what = "add the temporary signing key";
     let configuration = steps::read_configuration(target, what)?;
     let before = configuration.get("update.keys").filter(|keys| !keys.is_empty());
     let value = before.as_ref().map_or_else(|| key.to_owned(), |keys| format!("{keys}, {key}"));
@@ -261,8 +264,9 @@ fn archive_of(program: &Program, bytes: &[u8]) -> Result<Vec<u8>, Failure> {
     let release = program.version.clone().unwrap_or_default();
     let minor = |text: &str| ReleaseVersion::parse(text).map(|parsed| (parsed.major, parsed.minor));
     if minor(&release) != minor(version()) {
-        let why = format!("this command is release {}, and does not know the format level of {release}", version());
-        return Err(unusable(title, why).hint("Give that release's tarball too, or run that release's own command"));
+        let why = format!("this command is release {}, which does not know the format level of {release}", version());
+        return Err(unusable(title, why)
+            .hint("Also pass the tarball of that release, or run the upgrade with that release's binary"));
     }
     let mut content = Cow::Borrowed(&bytes[program.sent.clone()]);
     if program.is_debian_package {

@@ -201,13 +201,18 @@ fn a_host_that_does_not_fit_is_refused_with_the_reason() {
         ("b", "glibc glibc 2.31".to_owned(), "HOST_UNFIT", "has glibc 2.31"),
         ("b", "glibc".to_owned(), "HOST_UNFIT", "has no glibc"),
         ("b", "hostname under_score".to_owned(), "HOST_UNFIT", "host name"),
-        ("b", "data".to_owned(), "HOST_UNFIT", "may belong to a cluster"),
+        ("b", "data".to_owned(), "HOST_UNFIT", "may already belong to a cluster"),
         ("b", "unit /bin/postroad --data /srv node".to_owned(), "HOST_UNFIT", "has a unit"),
-        ("b", configured("[workload]\nrnu = 1"), "HOST_UNFIT", "error in its configuration"),
-        ("b", "udp 24E3;holder udp 9443 portainer".to_owned(), "HOST_PORT_BUSY", "portainer listens on UDP port 9443"),
-        ("b", member("b", 1, "ee", false), "HOST_OF_OTHER_CLUSTER", "also called harbour"),
+        ("b", configured("[workload]\nrnu = 1"), "HOST_UNFIT", "invalid configuration"),
+        (
+            "b",
+            "udp 24E3;holder udp 9443 portainer".to_owned(),
+            "HOST_PORT_BUSY",
+            "UDP port 9443 on root@b, but portainer",
+        ),
+        ("b", member("b", 1, "ee", false), "HOST_OF_OTHER_CLUSTER", "also named harbour"),
         ("b", member("b", 2, "ff", false), "HOST_OF_OTHER_CLUSTER", "has removed it"),
-        ("a", String::new(), "HOST_NAME_TAKEN", "has a node a already"),
+        ("a", String::new(), "HOST_NAME_TAKEN", "already has a node named a"),
     ] {
         let failure = plan(&desired(), &[host(name, &facts)], Some(&roster(&[("a", true)]))).unwrap_err();
         assert!(failure.code == code && failure.message.contains(words) && failure.hint.is_some(), "{failure:?}");
@@ -240,7 +245,7 @@ fn only_a_flag_replaces_a_value_of_the_operator() {
     let (set, _) = edits(&flags, &own);
     assert!(set.contains("domain.power = ams (was feed-a)") && set.contains("listen.relay = [::]:7000"), "{set}");
     let (set, notes) = edits(&desired(), "tcp 01BB;holder tcp 443 nginx");
-    assert!(!set.contains("http.") && notes.contains("nginx listens on port 443"), "{set}, {notes}");
+    assert!(!set.contains("http.") && notes.contains("nginx is using port 443"), "{set}, {notes}");
 }
 
 #[test]
@@ -260,7 +265,7 @@ fn a_host_without_restic_gets_it_or_a_note() {
     assert_eq!(summary(&plan(&desired(), &hosts, None).unwrap()), "a control Program Restic Configure Found Start");
     let declined = plan(&DesiredCluster { installs_restic: false, ..desired() }, &hosts, None).unwrap();
     assert_eq!(summary(&declined), "a control Program Configure Found Start");
-    assert!(declined.hosts[0].notes.concat().contains("no backups"), "{declined:?}");
+    assert!(declined.hosts[0].notes.concat().contains("backups are unavailable"), "{declined:?}");
 }
 
 #[test]
@@ -268,5 +273,5 @@ fn a_host_that_limits_users_gets_no_engine_unasked() {
     let plan = plan(&desired(), &[host("a", &configured("[workload]\nusers = \"nobody\""))], None).unwrap();
     let host = &plan.hosts[0];
     assert!(!host.has_engine && host.edits().iter().all(|edit| edit.key != "workload.engine"), "{plan:?}");
-    assert!(host.notes.concat().contains("no containers"), "{plan:?}");
+    assert!(host.notes.concat().contains("containers are disabled"), "{plan:?}");
 }

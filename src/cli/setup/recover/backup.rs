@@ -66,15 +66,18 @@ impl BackupSource {
         let Some(place) = &self.backups else {
             if inspected.iter().all(|host| host.is_named) && Saved::read(cluster)?.is_none() {
                 let hint = format!(
-                    "Check the name: postroad context list. If a host is left: postroad context add {cluster} TARGET. If \
-                     all are lost, add: --backups LOCATION --key-file FILE"
+                    "Check the name: postroad context list\n\
+                     If a host survived: postroad context add {cluster} TARGET\n\
+                     If all hosts are lost, add: --backups LOCATION --key-file FILE"
                 );
-                return Err(Failure::unreachable(format!("this machine has no context {cluster}")).hint(hint));
+                return Err(
+                    Failure::unreachable(format!("context {cluster} does not exist on this machine")).hint(hint)
+                );
             }
-            let message = format!("no control node of {cluster} that has a vote answers");
+            let message = format!("no voting control node of {cluster} is responding");
             let hint = format!(
-                "If one is left, start its node, and have it in the context: postroad context add {cluster} TARGET. If \
-                 all are lost, add: --backups LOCATION --key-file FILE"
+                "If one survived, start its node and add it to the context: postroad context add {cluster} TARGET\n\
+                 If all are lost, add: --backups LOCATION --key-file FILE"
             );
             return Err(Failure::unreachable(message).hint(hint));
         };
@@ -86,8 +89,8 @@ impl BackupSource {
         };
         let (document, backup) = file::open_with_key(&bytes, place, self.key_file.as_deref())?;
         if document.cluster != *cluster {
-            let message = format!("{place} has a backup of {}, not of {cluster}", document.cluster);
-            return Err(refused(message, "Name the backups of this cluster"));
+            let message = format!("{place} contains a backup of {}, not of {cluster}", document.cluster);
+            return Err(refused(message, "Use the backup location of this cluster"));
         }
         Ok(OpenedBackup { document, backup })
     }
@@ -103,7 +106,8 @@ impl BackupSource {
     ) -> Result<Vec<u8>, Failure> {
         location::check(place)?;
         let key_file = self.key_file.as_deref().ok_or_else(|| {
-            Failure::usage("the backups open only with their key").hint("Add --key-file with the file of backups set")
+            Failure::usage("a key is required to decrypt the backups")
+                .hint("Add --key-file with the key file from postroad backups set")
         })?;
         let mut variables = self.env_file.as_deref().map(read_variables).transpose()?.unwrap_or_else(BTreeMap::new);
         let repository = repository_with_login(&location::repository(place, None), &variables);
@@ -118,7 +122,7 @@ impl BackupSource {
             Restic::Install => {
                 confirm(
                     yes,
-                    &format!("the package restic is installed on {target}, to read the backups for the plan"),
+                    &format!("restic will be installed on {target}, because the plan needs to read the backups"),
                 )?;
                 shell::run(target, "install restic", &["restic"], &[])?;
             }
@@ -126,7 +130,7 @@ impl BackupSource {
                 return Err(unfit(
                     host,
                     "cannot read backups",
-                    "Install restic 0.12.1 or later there: https://restic.net",
+                    "Install restic 0.12.1 or later on that host: https://restic.net",
                 ));
             }
         }
@@ -139,20 +143,19 @@ impl BackupSource {
         let what = "read the cluster's backup";
         let restic = |step: &[&str]| {
             let facts = shell::run(target, what, step, lines.as_bytes())?;
-            facts.bytes("backup").ok_or_else(|| shell::failed(target, what, b"the backup did not arrive"))
+            facts.bytes("backup").ok_or_else(|| shell::failed(target, what, b"no backup was received"))
         };
         let listed = parse_snapshots(&restic(&["backup", "snapshots", "--json", "--tag=postroad"])?);
-        let snapshots =
-            listed.ok_or_else(|| shell::failed(target, what, b"restic's list of snapshots is unreadable"))?;
+        let snapshots = listed.ok_or_else(|| shell::failed(target, what, b"could not parse restic's snapshot list"))?;
         let Some(chosen) = latest_for_recovery(snapshots.clone(), fingerprint, now()) else {
-            let message = format!("{place} has no backup of the cluster with this authority");
+            let message = format!("{place} contains no backup of the cluster that this authority belongs to");
             return Err(refused(message, "Check --backups and --authority"));
         };
         if let Some(other) =
             snapshots.iter().rfind(|other| other.cluster != chosen.cluster && other.taken > chosen.taken)
         {
             say(&format!(
-                "Using the snapshot {}. The newer snapshot {} belongs to another cluster, such as a rehearsal",
+                "Using snapshot {}. The newer snapshot {} belongs to another cluster, such as a test restore",
                 &chosen.id[..8],
                 &other.id[..8]
             ));
@@ -170,7 +173,7 @@ fn stated_fingerprint(cluster: &Name, given: Option<&Path>) -> Result<String, Fa
     };
     let unreadable = |why: String| {
         Failure::failed("AUTHORITY_UNREADABLE", format!("could not read the authority {}: {why}", path.display()))
-            .hint("Name its file with --authority")
+            .hint("Pass the file with --authority")
     };
     let text =
         input::read_text(&path, AUTHORITY_FILE_BYTES_MAX as u64).map_err(|error| unreadable(error.to_string()))?;

@@ -86,15 +86,16 @@ fn explain(refusal: Refusal, host: &Host, own: &Place, other: &Place) -> Refusal
     let node = other.node;
     let (why, remedy) = match own.machine {
         Some(machine) if refusal.code == code::RELAY_EXISTS && own.machine == other.machine => (
-            format!("it would share domain.host = {machine} with {node}, and a host has one relay"),
-            format!("Set another domain.host in {PATH} on {target}, and run this command again"),
+            format!("it would have the same domain.host ({machine}) as {node}, and a host can have only one relay"),
+            format!("Change domain.host in {PATH} on {target} and run this command again"),
         ),
         _ => (
-            format!("it would be at {}, and {node} is known at {}", own.address, other.address),
-            format!("Give it another address: --advertise {}", quoted(format!("{target}=ADDRESS"))),
+            format!("its address {} conflicts with {node} at {}", own.address, other.address),
+            format!("Use another address: --advertise {}", quoted(format!("{target}=ADDRESS"))),
         ),
     };
     let own_place = quoted(format!("{node}={target}"));
-    let hint = format!("{remedy}. If {node} is lost and this was its host, let it take that place: --off {own_place}");
+    let hint =
+        format!("{remedy}. If {node} is lost and this was its host, let the host replace that node: --off {own_place}");
     Refusal::new(refusal.code, format!("{target} cannot become {}: {why}", host.name), hint)
 }

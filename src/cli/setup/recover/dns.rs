@@ -37,7 +37,7 @@ impl DnsReport {
     pub(super) fn check(client: &Client, plan: &Plan) -> Self {
         Self::query(client, plan).unwrap_or_else(|failure| Self {
             records: Vec::new(),
-            problems: vec![format!("DNS was not checked: {}. To see the addresses: postroad health", failure.message)],
+            problems: vec![format!("could not check DNS: {}. To see the addresses: postroad health", failure.message)],
         })
     }
 
@@ -95,7 +95,7 @@ impl DnsReport {
     pub(super) fn describe(&self) -> Option<String> {
         let mut lines: Vec<String> = self.problems.iter().map(|problem| printable(problem).into_owned()).collect();
         if !self.records.is_empty() {
-            lines.push("Set these DNS records, and remove those of the lost hosts:".to_owned());
+            lines.push("Set these DNS records, and remove the records of the lost hosts:".to_owned());
             lines.extend(self.records.iter().map(|record| record.line.clone()));
         }
         if lines.is_empty() { None } else { Some(lines.join("\n")) }
@@ -144,12 +144,12 @@ fn resolve(names: &BTreeSet<String>) -> BTreeMap<String, BTreeSet<IpAddr>> {
 /// Describes how the addresses that a name resolves to differ from those of its reachable hosts.
 fn compare(name: &str, expected: &BTreeSet<IpAddr>, found: Option<&BTreeSet<IpAddr>>) -> Option<String> {
     let Some(found) = found else {
-        return Some(format!("{name} could not be resolved on this machine, so its records were not checked."));
+        return Some(format!("The records of {name} were not checked, because this machine could not resolve it."));
     };
     if found.is_subset(expected) {
         return None;
     }
     // The address may also be that of a CDN or a load balancer, so the sentence does not call it dead.
     let others = some(found.difference(expected).map(ToString::to_string));
-    Some(format!("On this machine, {name} resolves to {others}, which no reachable host is known to have."))
+    Some(format!("On this machine, {name} resolves to {others}, which is not a known address of any reachable host."))
 }

@@ -22,7 +22,7 @@ pub(in super::super) fn check(level: Level, nodes: &[Node], lost: &[Name], is_re
         return Ok(());
     }
     let too_low = |why: String, hint: String| {
-        let message = format!("recover needs format level {NEEDED}, and the cluster is at level {level}. {why}");
+        let message = format!("recover requires format level {NEEDED}, but the cluster is at level {level}. {why}");
         Err(Refusal::new(code::LEVEL_TOO_LOW, message, hint))
     };
     if is_restore {
@@ -55,8 +55,8 @@ pub(super) fn describe(level: Level) -> Option<String> {
         return None;
     }
     Some(format!(
-        "The upgrade can no longer be undone. The recovery raises the format level from {level} to {NEEDED}, so every \
-         node needs {}.",
+        "You will no longer be able to roll back the last upgrade. The recovery raises the format level from {level} \
+         to {NEEDED}, so every node needs {}.",
         NEEDED.releases()
     ))
 }

@@ -41,7 +41,7 @@ pub(super) struct LostNode {
 /// Parses `NODE` or `NODE=TARGET`.
 pub(super) fn parse_lost_node(text: &str) -> Result<LostNode, String> {
     let (node, target) = text.split_once('=').map_or((text, None), |(node, target)| (node, Some(target)));
-    let node = node.parse().map_err(|error| format!("{error}; write the node's name, as in fra-1=root@new-server"))?;
+    let node = node.parse().map_err(|error| format!("{error}; expected a node name, as in fra-1=root@new-server"))?;
     let target = target.map(str::parse).transpose().map_err(|failure: Failure| failure.message)?;
     Ok(LostNode { node, target })
 }
@@ -49,7 +49,9 @@ pub(super) fn parse_lost_node(text: &str) -> Result<LostNode, String> {
 pub(super) fn check_distinct(all: &[LostNode]) -> Result<(), Failure> {
     for (position, lost_node) in all.iter().enumerate() {
         if all[..position].iter().any(|earlier| earlier.node == lost_node.node) {
-            return Err(Failure::usage(format!("--off names {} twice", lost_node.node)).hint("Name each node once"));
+            return Err(
+                Failure::usage(format!("--off lists {} twice", lost_node.node)).hint("List each node only once")
+            );
         }
     }
     Ok(())
@@ -170,7 +172,7 @@ impl RecoveryPlan {
             if view.roster.node(node).is_none() && !in_context.contains(&node) {
                 let names = some(view.roster.nodes.iter().map(|node| &node.name));
                 let message = format!("{cluster} has no node {node}");
-                return Err(Failure::not_found(code::NODE_UNKNOWN, message).hint(format!("It has {names}")));
+                return Err(Failure::not_found(code::NODE_UNKNOWN, message).hint(format!("Its nodes are {names}")));
             }
             if !host.map_or(Ok(false), |host| has_replaced(cluster, host, node, view))? {
                 declared.push(node.clone());
@@ -239,9 +241,9 @@ impl RecoveryPlan {
 
     pub(super) fn question(&self) -> String {
         if self.declared.is_empty() {
-            return "the recovery goes on as the plan says".to_owned();
+            return "the recovery will continue as planned".to_owned();
         }
-        format!("these hosts are off, and can never return with their data: {}", list(&self.declared))
+        format!("these hosts must be powered off, and can never rejoin with their data: {}", list(&self.declared))
     }
 
     /// Describes the actions, the data loss, and what the lost hosts could still do.
@@ -249,23 +251,30 @@ impl RecoveryPlan {
         let mut sentences = Vec::new();
         let declared = list(&self.declared);
         if !self.declared.is_empty() {
-            sentences.push(format!("You declare off: {declared}. The cluster no longer waits for what ran there."));
+            sentences.push(format!(
+                "Declared powered off: {declared}. The cluster will stop waiting for the replicas that ran there."
+            ));
         }
         if !self.unchecked.is_empty() {
-            sentences.push(format!("Your context lacks {}, so ssh has not looked for them.", list(&self.unchecked)));
+            sentences.push(format!(
+                "Not checked over SSH, because they are not in your context: {}.",
+                list(&self.unchecked)
+            ));
         }
         sentences.extend(level::describe(view.level));
         if let Strategy::SoleSurvivor { target, .. } = &self.strategy {
             sentences.push(format!(
-                "The node on {target} restarts as the only control node. Changes that only the others knew are lost."
+                "Changes that only the other control nodes had will be lost. The node on {target} restarts as the \
+                 only control node."
             ));
         }
         if let Some(taken) = view.taken {
             let age = relative_time(taken, now());
-            sentences.push(format!("The cluster returns to its backup of {age}, and later changes are lost."));
+            sentences.push(format!("The cluster reverts to its backup from {age}. Later changes will be lost."));
             if view.has_data_backups {
                 sentences.push(
-                    "If a workload has a newer good backup than the one listed here, that backup and its revision are used."
+                    "If a workload has a newer good backup than the one listed here, that backup and its revision \
+                     are used."
                         .to_owned(),
                 );
             }
@@ -273,7 +282,8 @@ impl RecoveryPlan {
         sentences.extend(self.describe_workloads(view));
         if !self.silent.is_empty() {
             sentences.push(format!(
-                "No answer from {}, which you have not named. The cluster waits for what may run there.",
+                "Not responding, but not listed with --off: {}. The cluster keeps waiting for any replicas that may \
+                 be running there.",
                 some(&self.silent)
             ));
         }
@@ -281,14 +291,16 @@ impl RecoveryPlan {
             return sentences;
         }
         let mut danger =
-            "The cluster refuses a declared host that boots again. By itself, such a host can still start \
-                          replicas that need no lease, on its old data, and serve whoever DNS sends there."
+            "If one of the declared hosts boots again, the cluster rejects it. However, it can still start replicas \
+             that need no lease, using its old data, and serve any clients that DNS sends to it."
                 .to_owned();
         let controls = self.declared.iter().filter(|node| view.is_control(node)).count();
         if self.strategy != Strategy::Quorum && controls > 1 {
-            danger.push_str(" Two that boot can form a second cluster, which runs every workload again.");
+            danger.push_str(
+                " If two of them boot, they can form a second cluster that runs every workload a second time.",
+            );
         }
-        sentences.push(format!("{danger} So keep them off, or erase their disks."));
+        sentences.push(format!("{danger} Keep these hosts powered off, or erase their disks."));
         sentences
     }
 
@@ -310,14 +322,19 @@ impl RecoveryPlan {
 fn has_replaced(cluster: &Name, host: &InspectedHost, node: &Name, view: &ClusterView) -> Result<bool, Failure> {
     let Some(member) = host.member_of(cluster).filter(|member| member.name == *node) else {
         if host.facts.has("keepers") && host.facts.membership() == Ok(None) {
-            return Err(unfit(host, "still runs replicas of an earlier node", "Reboot it, and run this command again"));
+            return Err(unfit(
+                host,
+                "is still running replicas of a previous node",
+                "Reboot it and run this command again",
+            ));
         }
         return Ok(false);
     };
     if view.node_ids.get(node.as_str()).is_some_and(|number| *number != member.id) {
-        let hint = "Reinstall it; or stop its node, and move its data directory and the data of its workloads away";
+        let hint = "Reinstall the host. Alternatively, stop its node and move away its data directory and its \
+                    workloads' data";
         return Err(refused(
-            format!("{} is the former host of {node}, which the cluster has revoked", host.target),
+            format!("{} is the former host of {node}, and the cluster has revoked it", host.target),
             hint,
         ));
     }
@@ -352,12 +369,15 @@ fn strategy_with_survivors(
         return Ok(Strategy::SoleSurvivor { target: host.target.clone(), lost: lost.into_iter().cloned().collect() });
     }
     if !silent.is_empty() {
-        let message = format!("the control nodes that answer are no majority, and these do not: {}", some(silent));
-        return Err(refused(message, "Start them. If one is off for good, name it with --off too"));
+        let message =
+            format!("the cluster has no quorum, because these control nodes are not responding: {}", some(silent));
+        return Err(refused(message, "Start them. If one is permanently lost, list it with --off too"));
     }
-    let message =
-        format!("the control nodes that are left are no majority, and only one can go on alone: {}", some(left));
-    Err(refused(message, "Reinstall all of them but one, and name each with --off NODE=TARGET too"))
+    let message = format!(
+        "the surviving control nodes do not form a quorum, and recovery can continue from only one of them: {}",
+        some(left)
+    );
+    Err(refused(message, "Reinstall all but one of them, and add --off NODE=TARGET for each reinstalled host"))
 }
 
 fn strategy_from_backup(
@@ -372,9 +392,9 @@ fn strategy_from_backup(
         .filter(|name| all.iter().all(|lost_node| lost_node.node.as_str() != *name))
         .collect();
     if !unnamed.is_empty() {
-        let message = format!("a restore revokes every control node, and --off does not name {}", some(unnamed));
-        let hint = "If one has a vote, start its node, which loses less. Otherwise switch it off or reinstall it, and \
-                    name it too";
+        let message = format!("a restore revokes every control node, but --off does not list {}", some(unnamed));
+        let hint = "If one of them is a voter, start its node, because that loses fewer changes. Otherwise, power it \
+                    off or reinstall it, and list it with --off too";
         return Err(refused(message, hint));
     }
     let replaced: Vec<&LostNode> =

@@ -74,7 +74,9 @@ impl<'a> SharedSettings<'a> {
         let logins: Vec<&Target> = survivors.iter().map(|host| host.target()).collect();
         match shared::find(&logins) {
             Ok(keys) => shared_settings.deploy_keys = keys,
-            Err(failure) => shared_settings.warnings.push(format!("no deploy key is passed on: {}", failure.message)),
+            Err(failure) => {
+                shared_settings.warnings.push(format!("could not copy the deploy keys: {}", failure.message))
+            }
         }
         shared_settings
     }
@@ -89,17 +91,18 @@ impl<'a> SharedSettings<'a> {
                 _ => key.path(),
             };
             let settings = keys.iter().map(show).collect::<Vec<_>>().join(", ");
-            sentences.push(format!("{} gets the settings that the other hosts share: {settings}.", host.name));
+            sentences.push(format!("{} gets the settings that the other hosts have in common: {settings}.", host.name));
             if keys.iter().any(|key| key.kind == Kind::Path) {
                 sentences.push(format!(
-                    "No file is copied, so a key that names one is left out unless {} has that file. Put it there first.",
+                    "Files are not copied, so a setting that refers to a file is skipped unless the file exists on \
+                     {}. Copy it there first.",
                     host.target()
                 ));
             }
         }
         if !self.deploy_keys.is_empty() {
             let keys = self.deploy_keys.iter().map(SharedKey::describe).collect::<Vec<_>>().join("; ");
-            sentences.push(format!("The new hosts get the deploy keys that the others share: {keys}."));
+            sentences.push(format!("The new hosts get the deploy keys that the other hosts have in common: {keys}."));
         }
         sentences
     }
@@ -125,7 +128,7 @@ impl<'a> SharedSettings<'a> {
         if present.iter().all(|key| key.path() != "health.dns_command") {
             missing.push("health.dns_command and its script: without them, DNS records are not updated automatically");
         }
-        missing.push("any other setting of your own in postroad.toml, such as update.keys");
+        missing.push("any other custom settings in postroad.toml, such as update.keys");
         if survivors.is_empty() {
             missing.push("deploy keys");
         }
@@ -138,11 +141,11 @@ impl<'a> SharedSettings<'a> {
         for recipient in &self.recipients {
             let name = &recipient.host.name;
             if !recipient.keys.is_empty() || !self.deploy_keys.is_empty() {
-                say(&format!("{name}: giving it what the other hosts have"));
+                say(&format!("{name}: copying the configuration of the other hosts"));
             }
             warnings.extend(recipient.apply_settings());
             if let Err(failure) = shared::install(recipient.host.target(), &self.deploy_keys) {
-                warnings.push(format!("{name} lacks the deploy keys: {}", failure.message));
+                warnings.push(format!("could not install the deploy keys on {name}: {}", failure.message));
             }
         }
         warnings
@@ -156,14 +159,14 @@ impl Recipient<'_> {
         let name = &self.host.name;
         let (files, others): (Vec<&Key>, Vec<&Key>) = self.keys.iter().copied().partition(|key| key.kind == Kind::Path);
         if files.is_empty() || self.write(&others).is_err() {
-            return Some(format!("{name} lacks the settings of the other hosts: {}", failure.message));
+            return Some(format!("could not copy the settings of the other hosts to {name}: {}", failure.message));
         }
         let reference = self.reference.as_ref()?;
         let settings: Vec<String> =
             files.iter().filter_map(|key| Some(format!("{} = {}", key.path(), reference.get(&key.path())?))).collect();
         Some(format!(
-            "{name} lacks {}. Copy each file from another host, with those that it uses. Then set the keys in {PATH}, and \
-             run there: postroad node reload",
+            "{name} is missing {}. Copy each file from another host, along with any files that it uses. Then set the \
+             keys in {PATH} and run this on the host: postroad node reload",
             settings.join(", ")
         ))
     }

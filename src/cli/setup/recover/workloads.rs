@@ -38,9 +38,9 @@ impl Outcome {
     pub(super) fn describe(&self) -> String {
         let name = &self.name;
         let state = match &self.obstacle {
-            Some(obstacle) => return format!("{name} does not run: {obstacle}"),
+            Some(obstacle) => return format!("{name} is not running: {obstacle}"),
             None if self.runs_on.is_empty() => format!("{name} is stopped"),
-            None => format!("{name} runs on {}", some(&self.runs_on)),
+            None => format!("{name} is running on {}", some(&self.runs_on)),
         };
         match (&self.restore_point, self.revision) {
             (Some(point), Some(revision)) => {
@@ -66,7 +66,7 @@ impl<'a> Workloads<'a> {
     /// Runs this phase for each workload, and waits until all workloads have finished it.
     pub(super) fn recover(&mut self, phase: Phase) -> Result<Vec<Outcome>, Failure> {
         if phase == Phase::AfterNewHosts {
-            say("waiting until the workloads run");
+            say("waiting for the workloads to start");
         }
         self.recoveries.values_mut().for_each(WorkloadRecovery::start_phase);
         let started = Instant::now();
@@ -133,7 +133,7 @@ fn send(client: &Client, lost: &LostHosts, status: &WorkloadStatus, order: &Orde
             } else {
                 endpoint::WORKLOAD_ROLLBACK.with(name, &WorkloadRollback { revision: Some(*revision) })
             };
-            (request, format!("returning to revision {revision}, which belongs to the restore point"))
+            (request, format!("rolling back to revision {revision} to match the restore point"))
         }
         Order::Promote { standby, .. } => {
             let copy = status.data.as_ref().and_then(|data| data.copy);

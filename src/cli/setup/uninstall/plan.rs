@@ -63,7 +63,7 @@ pub(super) fn needs_cluster(hosts: &[Host]) -> Result<bool, Failure> {
         && let Some(other) = members.find(|host| host.fingerprint != first.fingerprint)
     {
         let message = format!("{} and {} are in different clusters", first.target, other.target);
-        let hint = "Take the stranger out of the context: postroad context remove NAME NODE";
+        let hint = "Remove the host that does not belong in the context: postroad context remove NAME NODE";
         return Err(Failure::refused("CONTEXT_MIXED", message).hint(hint));
     }
     let is_given_up = hosts.iter().any(|host| host.is_leaving && !host.is_running);
@@ -76,7 +76,7 @@ pub(super) fn plan<'a>(hosts: &'a [Host], cluster: Option<&'a Cluster>) -> Resul
     let Some(cluster) = cluster else {
         for host in hosts {
             for name in &host.marks {
-                plan.fates.push(format!("{name} goes on under Compose on {}.", host.node));
+                plan.fates.push(format!("{name} keeps running under Compose on {}.", host.node));
                 plan.projects.push(Project { name, host, services: None });
             }
         }
@@ -88,16 +88,23 @@ pub(super) fn plan<'a>(hosts: &'a [Host], cluster: Option<&'a Cluster>) -> Resul
     for workload in &cluster.workloads {
         let name = &workload.name;
         let Some(status) = workload.status.as_ref().filter(|status| status.state != WorkloadState::Unknown) else {
-            let message = format!("no leader has said what runs of {name}");
-            return Err(Failure::unreachable(message).hint("See why: postroad status"));
+            let message = format!("the state of {name} is unknown, because no leader has reported it");
+            return Err(Failure::unreachable(message).hint("To find the cause: postroad status"));
         };
         if status.restore.is_some() || status.data.as_ref().is_some_and(|data| data.change.is_some()) {
             return Err(unsettled(name, "is moving or restoring its data"));
         }
         let mut fate = if let Some(original) = original_to_give_back(workload, status) {
             plan.given_back.push(workload);
-            let risk = if is_updated(status) { " It lacks the updates, and may not work with newer data." } else { "" };
-            format!("{name} is given back: {} on {} is as it was adopted.{risk}", original.name, original.node)
+            let risk = if is_updated(status) {
+                " It does not include the later updates, and may not work with newer data."
+            } else {
+                ""
+            };
+            format!(
+                "{name} switches back to its original: {} on {}, as it was when adopted.{risk}",
+                original.name, original.node
+            )
         } else {
             plan.stopped.push(workload);
             match project(hosts, workload, status)? {
@@ -107,10 +114,10 @@ pub(super) fn plan<'a>(hosts: &'a [Host], cluster: Option<&'a Cluster>) -> Resul
                     fate
                 }
                 None if is_project(workload) => format!(
-                    "{name} ENDS without a Compose file, because it is stopped. To keep it, first run: postroad \
-                     workload start {name}."
+                    "{name} is REMOVED without a Compose file, because it is stopped. To keep it, first run: \
+                     postroad workload start {name}."
                 ),
-                None => format!("{name} ENDS, because only a Compose project can go on without Postroad."),
+                None => format!("{name} STOPS, because only Compose projects can keep running without Postroad."),
             }
         };
         let addresses = status.addresses.iter().map(|(address, _)| address.clone());
@@ -126,15 +133,15 @@ pub(super) fn plan<'a>(hosts: &'a [Host], cluster: Option<&'a Cluster>) -> Resul
 
 /// Checks that the node can be removed. Otherwise it would keep running its last known workloads alongside Compose.
 fn check_node(hosts: &[Host], node: &str, is_alive: bool) -> Result<(), Failure> {
-    let if_lost = format!("If it is lost, switch it off for good, and run: postroad node remove {node} --force");
+    let if_lost = format!("If it is lost, power it off permanently and run: postroad node remove {node} --force");
     let Some(host) = hosts.iter().find(|host| host.node.as_str() == node) else {
-        let message = format!("the context has no host for {node}, which could go on running workloads");
+        let message = format!("{node} is not in the context, and could keep running workloads");
         let hint = format!("Add it: postroad context add NAME TARGET. {if_lost}");
         return Err(Failure::not_found("HOST_NOT_IN_CONTEXT", message).hint(hint));
     };
     if !is_alive || !host.is_running {
-        let message = format!("{node} does not report, so it cannot stop its workloads");
-        let hint = format!("Start its node: systemctl start postroad, on {}. {if_lost}", host.target);
+        let message = format!("cannot stop the workloads on {node}, because it is not reporting");
+        let hint = format!("Start its node on {}: systemctl start postroad. {if_lost}", host.target);
         return Err(Failure::new(Kind::Unreachable, code::NODE_SILENT.as_str(), message).hint(hint));
     }
     Ok(())
@@ -184,7 +191,7 @@ fn project<'a>(
             return Ok(Some(Project { name, host, services: Some(services) }));
         }
     }
-    Err(unsettled(name, "has no healthy replica that could go on"))
+    Err(unsettled(name, "has no healthy replica to hand over to Compose"))
 }
 
 /// A seed job or migration must not run again, and Docker would restart it forever.
@@ -196,15 +203,16 @@ fn keeps_running(service: &ServiceReport) -> bool {
 
 fn unsettled(name: &Name, why: &str) -> Failure {
     Failure::refused(code::AVAILABILITY_NOT_STOPPED.as_str(), format!("{name} {why}"))
-        .hint(format!("Try again once it runs. To let it end instead: postroad workload stop {name}"))
+        .hint(format!("Try again once it is running. If you do not need to keep it: postroad workload stop {name}"))
 }
 
 fn describe(project: &Project<'_>, status: &WorkloadStatus) -> String {
     let has_original = status.original.as_ref().is_some_and(|original| original.node == project.host.node.as_str());
     let original = if has_original { ", which also replace its original" } else { "" };
     format!(
-        "{} goes on under Compose on {} alone, in new containers{original}. Files outside its volumes and mounts are \
-         lost. Only the ports of its Compose file are published, and its secrets are stored there in the clear.",
+        "{} keeps running under Compose, only on {}, in new containers{original}. Files outside its volumes and \
+         mounts are lost. Only the ports in its Compose file are published, and its secrets are stored there in \
+         plain text.",
         project.name, project.host.node
     )
 }

@@ -45,7 +45,7 @@ impl<'a> Members<'a> {
         release: &str,
     ) -> Result<Self, Failure> {
         if let Some(name) = skip.iter().find(|name| roster.node(name).is_none()) {
-            let hint = "See them all: postroad node list";
+            let hint = "To list the nodes: postroad node list";
             return Err(Failure::usage(format!("the cluster has no node {name}")).hint(hint));
         }
         let mut members = Self { all: Vec::new(), notes: Vec::new() };
@@ -59,27 +59,28 @@ impl<'a> Members<'a> {
                 lacking.push(name);
                 continue;
             };
-            let leave_out = format!("leave it out with --skip {name}");
+            let leave_out = format!("skip it with --skip {name}");
             fitness::check_system(host)
-                .map_err(|failure| failure.hint(format!("Upgrade it by hand, and {leave_out}")))?;
+                .map_err(|failure| failure.hint(format!("Upgrade it manually, and {leave_out}")))?;
             if !host.facts.has("active") {
-                return Err(unfit(host, "has no node that systemd runs", &format!("Start it, or {leave_out}")));
+                return Err(unfit(host, "is not running a node under systemd", &format!("Start it, or {leave_out}")));
             }
             let configuration = Configuration::parse(&host.facts.configuration()).map_err(|why| {
                 unfit(
                     host,
-                    &format!("has an error in its configuration: {why}"),
-                    &format!("Correct it, or {leave_out}"),
+                    &format!("has an invalid configuration: {why}"),
+                    &format!("Fix the configuration, or {leave_out}"),
                 )
             })?;
             if configuration.get("relay.protected").is_some_and(|value| value == "on") {
-                members.notes.push(format!("{name} is protected, and takes no part in updates. Upgrade it by hand"));
+                members.notes.push(format!("{name} is protected, so updates skip it. Upgrade it manually"));
                 continue;
             }
             let runs = node_release(host);
             if ReleaseVersion::parse(&runs) > ReleaseVersion::parse(release) {
                 let message = format!("{name} runs {runs}, which is newer than {release}");
-                let hint = "Install that release on this machine; to undo the last update: postroad update restore";
+                let hint =
+                    "Install that release on this machine. To undo the last update instead: postroad update restore";
                 return Err(Refusal::new(code::RELEASE_OLDER, message, hint).into());
             }
             let is_outdated = runs != release;
@@ -89,12 +90,14 @@ impl<'a> Members<'a> {
             members.all.push(Member { name, role: node.role, host, is_outdated });
         }
         if let Some(first) = lacking.first() {
-            let message = format!("the context has no host that answers for {}", some(&lacking));
-            let hint = format!("Add each: postroad context add NAME TARGET; or leave each out, as with --skip {first}");
+            let message = format!("the context has no reachable host for {}", some(&lacking));
+            let hint =
+                format!("Add each host: postroad context add NAME TARGET. To skip a node instead, add --skip {first}");
             return Err(Failure::not_found("HOST_NOT_IN_CONTEXT", message).hint(hint));
         }
         if members.all.iter().all(|member| member.role != Role::Control) {
-            return Err(Failure::usage("an upgrade needs the host of a control node").hint("Do not skip them all"));
+            return Err(Failure::usage("an upgrade needs at least one control node's host")
+                .hint("Do not skip all control nodes"));
         }
         Ok(members)
     }

@@ -89,7 +89,7 @@ fn only_the_named_hosts_are_given_up_and_the_rest_decides_the_way() {
 
 #[test]
 fn a_new_host_that_would_clash_with_another_node_is_refused() {
-    let machine = "RELAY_EXISTS: Set another domain.host";
+    let machine = "RELAY_EXISTS: Change domain.host";
     let taken = "ADDRESS_TAKEN: --off c=root@c";
     // Node a has no `domain.host`, and its address is a:9443. Each new host has a name and a configuration.
     for (named, hosts, expected) in [
