@@ -191,18 +191,19 @@ async fn show_all(
     let count = fleet.members().len();
     let directory = fleet.directory.display();
     progress.line(format!("{}: {count} nodes on this machine, in {directory}", progress.style().heading("Postroad")));
-    progress.line("Each node is a real process. ✗ is a failure on purpose, → a planned change, ✓ what was observed.");
+    progress.line("Each node is a real process. ✗ marks an injected failure, → a planned change, and ✓ the result.");
     if IS_DEBUG_BUILD {
-        progress.line("This is a debug build, so the load is lighter and the pauses are longer than in a release.");
+        progress
+            .line("This is a debug build, so the load is lighter and the pauses are longer than in a release build.");
     }
 
-    story::heading(progress, "The cluster: nodes join by their seeds, and elect a leader");
+    story::heading(progress, "Cluster: nodes join through seed addresses and elect a leader");
     setup::form_cluster(fleet, progress).await?;
     if options.is_whole() {
         observations.election = election::show(fleet, progress).await?;
     }
 
-    story::heading(progress, "Links: a connection outlives its relay");
+    story::heading(progress, "Links: a connection survives the loss of its relay");
     open_link(fleet, progress, listener, port).await?;
     let mut report = scenario::show(fleet, progress, listener, options).await?;
     if let Err(failure) = report.check_delivery() {
@@ -213,7 +214,7 @@ async fn show_all(
     tell_delivery(&report, progress);
 
     if options.blocks > 0 {
-        story::heading(progress, "Health: a vote finds a blocked server");
+        story::heading(progress, "Health: nodes detect a blocked server by vote");
         report.blocked = Some(block::show(fleet, progress).await?);
     }
 
@@ -224,10 +225,7 @@ async fn show_all(
             observations.rollback = bad_deploy::show(fleet, progress, ingress).await?;
             // A replica outlives its node by a few seconds, and the demo must leave nothing running.
             fleet.step(setup::FIRST, &["workload", "stop", takeover::SERVICE], None)?.run().await?;
-            story::note(
-                progress,
-                &format!("{} is stopped now, since the next steps do not need it", takeover::SERVICE),
-            );
+            story::note(progress, &format!("stopped {}, because the next steps do not need it", takeover::SERVICE));
         }
     }
 
@@ -242,7 +240,7 @@ async fn show_all(
         observations.media = activation;
         backends = Some((database, media_relays));
 
-        story::heading(progress, "Actors: a supervisor restarts one that fails");
+        story::heading(progress, "Actors: a supervisor restarts a failed actor");
         observations.actor = supervision::show(fleet, progress, listener).await?;
     }
 
@@ -270,21 +268,24 @@ async fn open_link(
 fn tell_delivery(report: &Report, progress: &ProgressOutput) {
     let bytes = format::bytes(report.upload.bytes);
     let took = story::seconds(report.transfer_took);
-    story::observed(progress, &format!("{bytes} went each way in {took}, and have the same SHA-256 at both ends"));
+    story::observed(
+        progress,
+        &format!("transferred {bytes} in each direction in {took}; the SHA-256 matches at both ends"),
+    );
     let answers = format::count(report.answers);
     let flows = report.clean_ends;
     let stall = milliseconds(report.longest_stall);
     story::observed(
         progress,
-        &format!("{answers} messages were answered in order, {flows} flows ended cleanly; longest stall {stall} ms"),
+        &format!("{answers} messages were echoed in order, {flows} flows closed cleanly; longest stall {stall} ms"),
     );
     if report.longest_stall > STALL_MAX {
         let allowed = STALL_MAX.as_secs();
         story::warning(
             progress,
             &format!(
-                "that stall is longer than the {allowed} s that are allowed, probably because this machine is busy; \
-                 no byte was lost, and the demonstration goes on"
+                "that stall exceeded the limit of {allowed} s, probably because this machine is busy. No data was \
+                 lost, and the demo continues"
             ),
         );
     }

@@ -41,7 +41,7 @@ pub(super) async fn show(fleet: &mut Fleet, progress: &ProgressOutput, ingress: 
     let asking = Asking(Arc::new(AtomicBool::new(true)));
     let goes_on = Arc::clone(&asking.0);
     let client = spawn_blocking(move || client(ingress, &goes_on));
-    story::injected_failure(progress, &format!("a version of {SERVICE} that cannot start is deployed"));
+    story::injected_failure(progress, &format!("deploying a version of {SERVICE} that cannot start"));
     let began = Instant::now();
     let broken = format!("{BROKEN}=1");
     fleet.step(FIRST, &["workload", "set", SERVICE, "--env", &broken, "--detach"], None)?.run().await?;
@@ -52,7 +52,10 @@ pub(super) async fn show(fleet: &mut Fleet, progress: &ProgressOutput, ingress: 
     let failed = rollout.revision;
     let restored = rollout.target();
     let requests = describe_requests(longest, answers, lost);
-    story::observed(progress, &format!("revision {restored} is back after {}: {requests}", story::seconds(took)));
+    story::observed(
+        progress,
+        &format!("rolled back to revision {restored} after {}: {requests}", story::seconds(took)),
+    );
     Ok(json!({
         "failed": failed,
         "restored": restored,

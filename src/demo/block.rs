@@ -101,7 +101,7 @@ pub(super) async fn show(fleet: &mut Fleet, progress: &ProgressOutput) -> Result
              and vote on it"
         ),
     );
-    wait(fleet, "every zone reaches the server", |server| zones(server) == [BLOCKED_ZONE, OPEN_ZONE]).await?;
+    wait(fleet, "every zone can reach the server", |server| zones(server) == [BLOCKED_ZONE, OPEN_ZONE]).await?;
     shop.blocks.store(true, Ordering::Relaxed);
     let blocked = Instant::now();
     story::injected_failure(
@@ -109,11 +109,11 @@ pub(super) async fn show(fleet: &mut Fleet, progress: &ProgressOutput) -> Result
         &format!("a firewall blocks {SERVER} from {BLOCKED_ZONE}; a node votes against it after three failed probes"),
     );
     let is_hidden = |server: &ServerHealth| server.state == ServerState::Unreachable;
-    let server = wait(fleet, "the server has its verdict", is_hidden).await?;
+    let server = wait(fleet, "the nodes have voted on the server", is_hidden).await?;
     let took = blocked.elapsed();
     let evidence = server.evidence.unwrap_or_default();
-    story::observed(progress, &format!("after {}, the vote finds {SERVER} unreachable", format::duration(took)));
-    story::note(progress, &format!("its evidence: {evidence}"));
+    story::observed(progress, &format!("after {}, the nodes declare {SERVER} unreachable", format::duration(took)));
+    story::note(progress, &format!("evidence: {evidence}"));
     // The web server stops here. Remove it, or the cluster would show as failing for the rest of the demo.
     fleet.step(FIRST, &["health", "server", "remove", SERVER, "--yes"], None)?.run().await?;
     Ok(took)

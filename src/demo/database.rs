@@ -49,7 +49,7 @@ pub(super) async fn show(fleet: &mut Fleet, progress: &ProgressOutput) -> Result
     let new = start(NEW_PRIMARY, new_address, Role::Replica, 1)?;
     story::note(
         progress,
-        &format!("{OLD_PRIMARY} and {NEW_PRIMARY} are small stand-ins for PostgreSQL servers; the balancer is real"),
+        &format!("{OLD_PRIMARY} and {NEW_PRIMARY} are mock PostgreSQL servers; the balancer is real"),
     );
     configure(fleet, write_address, admin_address).await?;
     let to_old = format!("{OLD_PRIMARY}={old_address}");
@@ -59,7 +59,7 @@ pub(super) async fn show(fleet: &mut Fleet, progress: &ProgressOutput) -> Result
     write_until_it_arrives(fleet, write_address, &old).await?;
     story::observed(
         progress,
-        &format!("a write to the balancer on {CONSUMER}, at {write_address}, arrives at the primary {OLD_PRIMARY}"),
+        &format!("a write to the balancer on {CONSUMER} ({write_address}) reaches the primary {OLD_PRIMARY}"),
     );
 
     let began = Instant::now();
@@ -67,13 +67,13 @@ pub(super) async fn show(fleet: &mut Fleet, progress: &ProgressOutput) -> Result
     new.become_primary_with_replica(OLD_PRIMARY);
     story::injected_failure(
         progress,
-        &format!("{OLD_PRIMARY} stops, and {NEW_PRIMARY} becomes the primary, as in your database's failover"),
+        &format!("{OLD_PRIMARY} stops and {NEW_PRIMARY} becomes the primary, as in a database failover"),
     );
     let failed_writes = write_until_it_arrives(fleet, write_address, &new).await?;
     let took = began.elapsed();
     story::observed(
         progress,
-        &format!("after {}, a write to the same port arrives at the new primary {NEW_PRIMARY}", story::seconds(took)),
+        &format!("after {}, a write to the same port reaches the new primary {NEW_PRIMARY}", story::seconds(took)),
     );
 
     // Restart the old primary as a replica, or the console would show a failing node for the rest of the demo.
@@ -116,7 +116,7 @@ async fn configure(fleet: &Fleet, write_address: SocketAddr, admin_address: Sock
 /// Writes through the balancer like an application, until a write is confirmed and has reached `primary`. Returns the
 /// number of failed writes.
 async fn write_until_it_arrives(fleet: &mut Fleet, balancer: SocketAddr, primary: &StandIn) -> Result<u64, Failure> {
-    let deadline = Deadline::new("a write arrives at the primary", CONSUMER);
+    let deadline = Deadline::new("a write reaches the primary", CONSUMER);
     let mut failed_writes = 0;
     loop {
         let writes_before = primary.writes();

@@ -30,7 +30,7 @@ impl<'a> Deadline<'a> {
     pub(super) async fn pause(&self, fleet: &mut Fleet) -> Result<(), Failure> {
         fleet.check_alive()?;
         if Instant::now() > self.until {
-            let message = format!("waited {} s until {}", WAIT_TIMEOUT.as_secs(), self.what);
+            let message = format!("timed out after {} s waiting until {}", WAIT_TIMEOUT.as_secs(), self.what);
             return Err(fleet.with_log(Failure::failed("DEMO_WAITED", message), self.node));
         }
         sleep(LOOK_INTERVAL).await;

@@ -26,7 +26,7 @@ const AFTER: Duration = Duration::from_millis(500);
 /// # Errors
 /// Fails if a command fails, a flow breaks or a node exits.
 pub(super) async fn drain(fleet: &mut Fleet, progress: &ProgressOutput, traffic: &Traffic) -> Result<Drained, Failure> {
-    let what = "a relay carries the flows, and another one could";
+    let what = "a relay carries the flows and a spare relay is ready";
     let carried = |seen: &NodeStatus| seen.in_use().is_some() && seen.has_spares();
     let seen = fleet.wait_until(CONSUMER, what, WAIT_TIMEOUT, carried).await?;
     let relay = seen.in_use().unwrap_or_default().to_owned();
@@ -41,6 +41,9 @@ pub(super) async fn drain(fleet: &mut Fleet, progress: &ProgressOutput, traffic:
     let moved_to = next_relay(fleet, &relay).await?;
     fleet.step(ASKED, &["relay", "resume", &relay], None)?.run().await?;
     let gap_ms = milliseconds(gap);
-    story::observed(progress, &format!("{moved_to} carries them now: longest gap {gap_ms} ms; {relay} is resumed"));
+    story::observed(
+        progress,
+        &format!("the flows moved to {moved_to}: longest gap {gap_ms} ms; {relay} is back in service"),
+    );
     Ok(Drained { relay, flows, moved_to: Some(moved_to), gap, took })
 }

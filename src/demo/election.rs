@@ -19,10 +19,10 @@ use super::{
 /// # Errors
 /// Fails if no leader is elected or the killed node does not rejoin.
 pub(super) async fn show(fleet: &mut Fleet, progress: &ProgressOutput) -> Result<Value, Failure> {
-    let before = fleet.wait_until(FIRST, "a control node leads", WAIT_TIMEOUT, |seen| seen.leader().is_some()).await?;
+    let before = fleet.wait_until(FIRST, "a leader is elected", WAIT_TIMEOUT, |seen| seen.leader().is_some()).await?;
     let killed = before.leader().unwrap_or_default();
     let controls = fleet.names(Role::Control);
-    let survivor = controls.iter().find(|name| **name != killed).expect("the demonstration has three control nodes");
+    let survivor = controls.iter().find(|name| **name != killed).expect("the demo has three control nodes");
 
     let began = Instant::now();
     let pid = fleet.kill(killed)?;
@@ -38,10 +38,7 @@ pub(super) async fn show(fleet: &mut Fleet, progress: &ProgressOutput) -> Result
     fleet.wait_until(killed, &what, WAIT_TIMEOUT, |seen| seen.agrees_with(controls.len())).await?;
     story::observed(
         progress,
-        &format!(
-            "{leader} is elected after {}, in Raft term {term}; {killed} is back in the group",
-            story::seconds(took)
-        ),
+        &format!("{leader} is elected after {}, in Raft term {term}; {killed} has rejoined", story::seconds(took)),
     );
     Ok(json!({ "killed": killed, "leader": leader, "term": term, "took_ms": milliseconds(took) }))
 }

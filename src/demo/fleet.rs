@@ -80,10 +80,8 @@ impl Fleet {
     /// Fails if the directory cannot be created or there are not enough free ports.
     pub fn of(executable: PathBuf, nodes: &[Planned], keep: bool) -> Result<Self, Failure> {
         let ports = ports::free(1 + 2 * nodes.len(), std::process::id()).map_err(|error| {
-            Failure::failed("DEMO_NO_PORTS", format!("could not find ports for the nodes: {error}")).hint(
-                "Stop the programs that use these ports, or run the demonstration where sockets on 127.0.0.1 are \
-                 allowed",
-            )
+            Failure::failed("DEMO_NO_PORTS", format!("could not find ports for the nodes: {error}"))
+                .hint("Stop the programs that use these ports, or run the demo where sockets on 127.0.0.1 are allowed")
         })?;
         let directory = make_directory()?;
         // From here on, a failure drops the fleet, which removes the directory.
@@ -255,8 +253,8 @@ impl Fleet {
             }
             if Instant::now() > until {
                 let answer =
-                    looked.err().map(|failure| format!("; its answer: {}", failure.message)).unwrap_or_default();
-                let message = format!("waited {} s until {what}{answer}", limit.as_secs());
+                    looked.err().map(|failure| format!("; last error: {}", failure.message)).unwrap_or_default();
+                let message = format!("timed out after {} s waiting until {what}{answer}", limit.as_secs());
                 return Err(self.with_log(Failure::failed("DEMO_WAITED", message), name));
             }
             sleep(CHECK_INTERVAL).await;
@@ -283,7 +281,7 @@ impl Fleet {
         match self.ended().first() {
             None => Ok(()),
             Some((name, status)) => {
-                let message = format!("the node {name} has ended unexpectedly ({status})");
+                let message = format!("node {name} exited unexpectedly ({status})");
                 Err(self.with_log(Failure::failed("DEMO_NODE_ENDED", message), name))
             }
         }
@@ -294,8 +292,8 @@ impl Fleet {
         self.keep = true;
         let Ok(member) = self.member(name) else { return failure };
         let lines = child::tail(&member.log, LOG_LINES);
-        let lines = if lines.is_empty() { "    (it is empty)".to_owned() } else { indent(&lines) };
-        failure.hint(format!("Read {}; it ends with:\n{lines}", member.log.display()))
+        let lines = if lines.is_empty() { "    (empty)".to_owned() } else { indent(&lines) };
+        failure.hint(format!("Last lines of {}:\n{lines}", member.log.display()))
     }
 
     /// Stops every node with SIGTERM, followed by SIGKILL after a timeout.
@@ -339,15 +337,15 @@ impl Step {
     /// # Errors
     /// Fails if the command fails or times out.
     pub async fn run(self) -> Result<Value, Failure> {
-        let what = format!("`postroad {}` of {}", self.words, self.name);
+        let what = format!("`postroad {}` on {}", self.words, self.name);
         let failed = |said: String| {
-            let hint = format!("Its node's log: {}", self.log.display());
+            let hint = format!("See the node's log: {}", self.log.display());
             Failure::failed("DEMO_STEP_FAILED", format!("{what} {said}")).hint(hint)
         };
         let answer = child::run(self.command, self.place, WAIT_TIMEOUT).await;
         let answer = answer.map_err(|error| failed(format!("could not be run: {error}")))?;
         let Some(status) = answer.status else {
-            return Err(failed(format!("has not ended after {} s", WAIT_TIMEOUT.as_secs())));
+            return Err(failed(format!("timed out after {} s", WAIT_TIMEOUT.as_secs())));
         };
         let envelope: Value = serde_json::from_str(&answer.stdout).unwrap_or_default();
         // `status` exits with an error if the fleet has a problem, but still returns data.
@@ -357,7 +355,7 @@ impl Step {
         let error = &envelope["error"];
         let said = match (error["message"].as_str(), error["code"].as_str()) {
             (Some(message), Some(code)) => format!("failed: {message} ({code})"),
-            _ => format!("ended with {status} and no answer: {}{}", answer.stdout, answer.stderr),
+            _ => format!("exited with {status} and no result: {}{}", answer.stdout, answer.stderr),
         };
         Err(failed(said))
     }
@@ -366,7 +364,7 @@ impl Step {
 /// Returns the path of this binary.
 pub(super) fn this_program() -> Result<PathBuf, Failure> {
     std::env::current_exe()
-        .map_err(|error| Failure::failed("DEMO_NO_PROGRAM", format!("could not find this program's own file: {error}")))
+        .map_err(|error| Failure::failed("DEMO_NO_PROGRAM", format!("could not locate this binary: {error}")))
 }
 
 /// Writes a file that only this user can read.
@@ -380,7 +378,7 @@ pub fn write_private(path: &Path, text: &str) -> Result<(), Failure> {
 }
 
 fn unknown(name: &str) -> Failure {
-    Failure::failed("DEMO_NODE_UNKNOWN", format!("no running node of the demonstration is called {name}"))
+    Failure::failed("DEMO_NODE_UNKNOWN", format!("the demo has no running node named {name}"))
 }
 
 fn indent(text: &str) -> String {
@@ -405,7 +403,7 @@ fn make_directory() -> Result<PathBuf, Failure> {
         }
     }
     let why = last.map(|error| error.to_string()).unwrap_or_default();
-    Err(Failure::failed("DEMO_DIRECTORY", format!("could not make a directory in {}: {why}", base.display()))
+    Err(Failure::failed("DEMO_DIRECTORY", format!("could not create a directory in {}: {why}", base.display()))
         .hint("Set TMPDIR to a writable directory"))
 }
 

@@ -97,7 +97,7 @@ async fn back(
     for (name, status) in &ended {
         let again = AWAY.as_secs();
         progress.line(format!(
-            "  {} {} has ended ({status}); it restarts in {again} s",
+            "  {} {} exited ({status}); restarting it in {again} s",
             style.bad("✗"),
             style.heading(name)
         ));
@@ -107,7 +107,7 @@ async fn back(
         fleet.start(name)?;
         if fleet.member(name)?.role == Role::Node {
             // Probing the link will show whether this node works again.
-            progress.line(format!("  {} {name} is restarted", style.good("✓")));
+            progress.line(format!("  {} {name} restarted", style.good("✓")));
             continue;
         }
         let back_after = ready_again(fleet, name, died).await?;
@@ -128,7 +128,10 @@ pub async fn suggest(fleet: &Fleet, progress: &ProgressOutput) {
     let in_use = fleet.status(CONSUMER).await.ok().and_then(|seen| seen.in_use().map(str::to_owned));
     let victim = in_use.and_then(|name| Some((name.clone(), fleet.member(&name).ok()?.pid()?)));
     next(progress);
-    story::note(progress, "This cluster runs until Ctrl-C, with flows open, and restarts any node that you kill:");
+    story::note(
+        progress,
+        "The cluster keeps running with open flows until you press Ctrl-C. Any node that you kill is restarted:",
+    );
     story::to_copy(progress, &format!("{program} --data {} status", fleet.directory.join(FIRST).display()));
     if let Some((name, pid)) = victim {
         let comment = progress.style().dim(format!("# {name}, the link's relay"));
@@ -147,11 +150,17 @@ fn suggest_console(member: &Member, progress: &ProgressOutput) {
     let name = "demo".parse().expect("this is a name");
     match ActionFiles::within(&member.data).make_token(&name, actions::Role::Operate) {
         Ok(token) => {
-            story::note(progress, "The console shows every node and its actors. Start the workload there, or move it:");
+            story::note(
+                progress,
+                "The console shows every node and its actors. You can start or move the workload there:",
+            );
             story::to_copy(progress, &format!("{url}/#key={token}"));
         }
         Err(failure) => {
-            story::warning(progress, &format!("the console only shows the nodes, since it has no token: {failure}"));
+            story::warning(
+                progress,
+                &format!("the console is read-only, because a token could not be created: {failure}"),
+            );
             story::to_copy(progress, &url);
         }
     }
@@ -161,7 +170,10 @@ fn suggest_console(member: &Member, progress: &ProgressOutput) {
 pub(super) async fn stop_workload(fleet: &Fleet, progress: &ProgressOutput) -> Result<(), Failure> {
     let step = fleet.step(FIRST, &["workload", "stop", takeover::SERVICE], None)?;
     if !matches!(timeout(STOP_TIMEOUT, step.run()).await, Ok(Ok(_))) {
-        story::warning(progress, &format!("if {} was running, it ends by itself within minutes", takeover::SERVICE));
+        story::warning(
+            progress,
+            &format!("if {} was running, it will exit automatically within a few minutes", takeover::SERVICE),
+        );
     }
     Ok(())
 }
@@ -169,13 +181,19 @@ pub(super) async fn stop_workload(fleet: &Fleet, progress: &ProgressOutput) -> R
 /// Prints suggestions for a run that exits after the last step.
 pub(super) fn suggest_after_end(progress: &ProgressOutput) {
     next(progress);
-    story::note(progress, "The console shows every node, with its actors and their messages. It ends with this run;");
-    story::note(progress, "without --once, the cluster keeps running and the console's address is printed here.");
+    story::note(
+        progress,
+        "The console shows every node, with its actors and their messages. It stops when this run ends.",
+    );
+    story::note(progress, "Without --once, the cluster keeps running and the console's URL is printed here.");
     suggest_replay(progress);
 }
 
 fn suggest_replay(progress: &ProgressOutput) {
-    story::note(progress, "The same actors run in simulated worlds full of faults. To replay one, in a checkout:");
+    story::note(
+        progress,
+        "The same actors run in a simulator with injected faults. To replay a simulation from a checkout:",
+    );
     story::to_copy(progress, "cargo run --bin simulations -- replay 17");
 }
 

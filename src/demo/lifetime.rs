@@ -12,8 +12,7 @@ use super::fleet::Fleet;
 /// Creates the runtime. It has two threads, so that checking nodes does not delay the flows whose stalls are measured.
 pub(super) fn runtime() -> Result<Runtime, Failure> {
     let runtime = Builder::new_multi_thread().worker_threads(2).enable_all().build();
-    runtime
-        .map_err(|error| Failure::failed("NO_RUNTIME", format!("could not start the demonstration's runtime: {error}")))
+    runtime.map_err(|error| Failure::failed("NO_RUNTIME", format!("could not start the demo's runtime: {error}")))
 }
 
 /// Runs the steps, and then stops the fleet whether or not they succeeded.
@@ -55,7 +54,7 @@ pub(super) fn signals() -> Result<impl Future<Output = &'static str>, Failure> {
 
 /// The error for a demo that a signal interrupted.
 pub(super) fn interrupted(signal: &str) -> Failure {
-    Failure::failed("DEMO_INTERRUPTED", format!("the demonstration was stopped by {signal} before its end"))
+    Failure::failed("DEMO_INTERRUPTED", format!("the demo was interrupted by {signal}"))
 }
 
 /// The output of a demo that was meant to run until a signal.

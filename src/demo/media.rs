@@ -100,13 +100,12 @@ fn start_clients(port: u16, fingerprint: &str, track: &Arc<Track>, viewer: &Arc<
         let dialer = Dialer::default();
         tokio::select! {
             biased;
-            () = card::play(&track) => "the test card has ended".to_owned(),
-            why = client::publish(&dialer, &server, &track) => format!("the publisher has ended: {why}"),
+            () = card::play(&track) => "the test pattern stopped".to_owned(),
+            why = client::publish(&dialer, &server, &track) => format!("the publisher stopped: {why}"),
         }
     });
     let viewer = Arc::clone(viewer);
-    clients
-        .spawn(async move { format!("the viewer has ended: {}", viewer.watch(&Dialer::default(), &balancer).await) });
+    clients.spawn(async move { format!("the viewer stopped: {}", viewer.watch(&Dialer::default(), &balancer).await) });
     clients
 }
 
@@ -130,15 +129,18 @@ impl<'a> Demo<'a> {
         let cluster = Cluster::start(fleet).await?;
         let balancer = format!("https://127.0.0.1:{}", cluster.port);
         let fingerprint = cluster.fingerprint.clone();
-        progress.line(format!("  {FIRST} balances {balancer} over the media relays {}", RELAYS.join(" and ")));
+        progress.line(format!("  {FIRST} balances {balancer} across the media relays {}", RELAYS.join(" and ")));
         let page = Arc::new(Page { balancer, fingerprint, console, ..Page::default() });
         let mut demo =
             Self { cluster, progress, page, track: Arc::default(), viewer: Arc::default(), clients: JoinSet::new() };
         demo.wait_until("both media relays are up", |_, status| status.is_ready).await?;
         demo.clients = start_clients(demo.cluster.port, &demo.cluster.fingerprint, &demo.track, &demo.viewer);
-        let status = demo.wait_until("the viewer has the picture", |demo, _| demo.viewer.newest().is_some()).await?;
+        let status = demo.wait_until("the viewer receives video", |demo, _| demo.viewer.newest().is_some()).await?;
         let rate = card::FRAMES_PER_SECOND;
-        progress.line(format!("  a viewer gets a test card, {rate} frames a second, over {}", demo.place(&status)));
+        progress.line(format!(
+            "  a viewer receives a test pattern at {rate} frames per second via {}",
+            demo.place(&status)
+        ));
         Ok(demo)
     }
 
@@ -148,8 +150,7 @@ impl<'a> Demo<'a> {
         })?;
         let page = self.progress.style().heading(format!("http://{address}/"));
         let console = &self.page.console;
-        self.progress
-            .line(format!("\nWatch it, and kill its relay:  {page}\nThe cluster's console:         {console}"));
+        self.progress.line(format!("\nWatch it and kill its relay:  {page}\nCluster console:              {console}"));
         self.progress.line("Ctrl-C stops everything.\n");
         Ok(())
     }
@@ -185,10 +186,10 @@ impl<'a> Demo<'a> {
         let goes_on = |demo: &Self, status: &Status| {
             demo.viewer.newest() > last && status.relay.as_ref().is_some_and(|relay| *relay != killed)
         };
-        let after = self.wait_until("the picture goes on", goes_on).await?;
+        let after = self.wait_until("the video resumes", goes_on).await?;
         let silence = milliseconds(self.viewer.silence.window());
         self.progress.line(format!(
-            "  {} after {} of silence the same subscription goes on over {}",
+            "  {} after a gap of {}, the same subscription continues via {}",
             style.good("✓"),
             style.heading(format!("{silence} ms")),
             self.place(&after),
@@ -220,7 +221,7 @@ impl<'a> Demo<'a> {
             }
             sleep(CHECK_INTERVAL).await;
         }
-        let message = format!("waited {} s until {what}", WAIT_TIMEOUT.as_secs());
+        let message = format!("timed out after {} s waiting until {what}", WAIT_TIMEOUT.as_secs());
         Err(self.cluster.fleet.with_log(Failure::failed("DEMO_WAITED", message), FIRST))
     }
 }

@@ -30,7 +30,9 @@ pub(super) async fn reload(
     let flows = traffic.flows();
     story::change(
         progress,
-        &format!("{CONSUMER} and {TARGET} are reloaded at once: new processes take over both ends of {flows} flows"),
+        &format!(
+            "{CONSUMER} and {TARGET} are reloaded simultaneously: new processes take over both ends of {flows} flows"
+        ),
     );
     traffic.begin_window();
     let began = Instant::now();

@@ -207,7 +207,7 @@ impl Report {
         if self.longest_stall > STALL_MAX {
             let found = milliseconds(self.longest_stall);
             let allowed = milliseconds(STALL_MAX);
-            let message = format!("a flow stalled for {found} ms, and {allowed} ms are allowed");
+            let message = format!("a flow stalled for {found} ms, but the limit is {allowed} ms");
             return Err(Failure::failed("DEMO_STALLED", message));
         }
         Ok(())
@@ -233,14 +233,14 @@ impl Report {
         for (direction, which) in [(&self.upload, "to"), (&self.download, "from")] {
             if direction.bytes > 0 && !direction.equal {
                 let message = format!(
-                    "the transfer {which} the target has different hashes at its ends: {} of {} bytes have arrived",
+                    "hash mismatch in the transfer {which} the target: received {} of {} bytes",
                     direction.received, direction.bytes
                 );
                 return Err(Failure::failed("DEMO_BYTES_WRONG", message));
             }
         }
         if self.clean_ends != self.flows {
-            let message = format!("only {} of {} flows have ended by an end of file", self.clean_ends, self.flows);
+            let message = format!("only {} of {} flows closed cleanly", self.clean_ends, self.flows);
             return Err(Failure::failed("DEMO_ENDINGS_WRONG", message));
         }
         Ok(())

@@ -77,7 +77,7 @@ async fn show_progress(traffic: Arc<Traffic>, progress: ProgressOutput) {
         let bytes = share * (traffic.upload.bytes + traffic.download.bytes) as f64;
         let speed = format::bytes((bytes / began.elapsed().as_secs_f64().max(0.1)) as u64);
         let answers = format::count(traffic.answers.load(Ordering::Relaxed));
-        progress.progress(share, &format!("{:.0} % · {speed}/s · {answers} messages answered", share * 100.0));
+        progress.progress(share, &format!("{:.0} % · {speed}/s · {answers} messages echoed", share * 100.0));
         sleep(CHECK_INTERVAL).await;
     }
     progress.end_progress();
@@ -101,7 +101,7 @@ pub async fn show(
     let flows = options.flows;
     story::note(
         progress,
-        &format!("it carries {bytes} each way, and small messages in {flows} more flows (TCP connections)"),
+        &format!("it carries {bytes} in each direction, plus small messages on {flows} more flows (TCP connections)"),
     );
     let mut events = Vec::new();
     for _ in 0..options.deaths {
@@ -138,7 +138,7 @@ async fn finish_transfers(fleet: &mut Fleet, traffic: &Traffic, flows: &mut Flow
         }
         if traffic.share() <= share_before {
             let percent = share_before * 100.0;
-            let message = format!("the transfer has stood still at {percent:.0} % for {} s", WAIT_TIMEOUT.as_secs());
+            let message = format!("the transfer has been stalled at {percent:.0} % for {} s", WAIT_TIMEOUT.as_secs());
             return Err(fleet.with_log(Failure::failed("DEMO_STALLED", message), CONSUMER));
         }
     }
@@ -184,7 +184,7 @@ async fn kill_and_restart_relay(
     progress: &ProgressOutput,
     traffic: &Traffic,
 ) -> Result<Event, Failure> {
-    let what = "a relay carries the flows, and another one could";
+    let what = "a relay carries the flows and a spare relay is ready";
     let carried = |seen: &NodeStatus| seen.in_use().is_some() && seen.has_spares();
     let seen = fleet.wait_until(CONSUMER, what, WAIT_TIMEOUT, carried).await?;
     let relay = seen.in_use().unwrap_or_default().to_owned();
@@ -209,7 +209,7 @@ async fn kill_and_restart_relay(
     let stall_ms = milliseconds(stall);
     story::observed(
         progress,
-        &format!("{moved_to} carries them now: longest stall {stall_ms} ms, nothing lost; {relay} is back"),
+        &format!("the flows moved to {moved_to}: longest stall {stall_ms} ms, no data lost; {relay} is back"),
     );
     Ok(Event { relay, pid, flows, moved_to: Some(moved_to), stall, back_after })
 }

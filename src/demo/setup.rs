@@ -35,18 +35,24 @@ pub async fn set_up(fleet: &mut Fleet, progress: &ProgressOutput, target_port: u
 pub(super) async fn form_cluster(fleet: &mut Fleet, progress: &ProgressOutput) -> Result<(), Failure> {
     let fingerprint = found(fleet).await?;
     let seed = fleet.member(FIRST)?.address();
-    story::note(progress, &format!("{FIRST} creates the cluster {CLUSTER}; its address {seed} is the first seed"));
+    story::note(progress, &format!("{FIRST} creates the cluster {CLUSTER}; {seed} is the first seed address"));
     let others = control_nodes(fleet, &fingerprint).await?;
     if !others.is_empty() {
         let count = others.len() + 1;
         let others = listed(&others);
-        story::observed(progress, &format!("{others} join by that seed: {count} control nodes keep the state by Raft"));
+        story::observed(
+            progress,
+            &format!("{others} join through that seed: {count} control nodes replicate the state with Raft"),
+        );
     }
     let ready = relays_and_nodes(fleet, &fingerprint).await?;
     let newcomers = listed(&[fleet.names(Role::Relay), fleet.names(Role::Node)].concat());
-    story::observed(progress, &format!("{newcomers} join, with the control nodes as their seeds"));
+    story::observed(progress, &format!("{newcomers} join, using the control nodes as seeds"));
     let plain = listed(&fleet.names(Role::Node));
-    story::note(progress, &format!("all but {plain} are relays: {ready} are ready to forward encrypted packets"));
+    story::note(
+        progress,
+        &format!("all nodes except {plain} are relays: {ready} are ready to forward encrypted packets"),
+    );
     Ok(())
 }
 
@@ -56,7 +62,7 @@ pub(super) async fn open_link(fleet: &mut Fleet, progress: &ProgressOutput, targ
     let port = fleet.link_port;
     story::note(
         progress,
-        &format!("a link leads from port {port} on {CONSUMER}, through a relay, to port {target_port} on {TARGET}"),
+        &format!("a link forwards port {port} on {CONSUMER} through a relay to port {target_port} on {TARGET}"),
     );
     Ok(())
 }
@@ -91,7 +97,7 @@ pub(super) async fn found(fleet: &mut Fleet) -> Result<String, Failure> {
     let words = ["init", CLUSTER, "--name", FIRST, "--advertise", &address];
     let created = step_with_authority(fleet, FIRST, &words)?.run().await?;
     fleet.start(FIRST)?;
-    fleet.wait_until(FIRST, "the first control node leads", WAIT_TIMEOUT, |seen| seen.agrees_with(1)).await?;
+    fleet.wait_until(FIRST, "the first control node is the leader", WAIT_TIMEOUT, |seen| seen.agrees_with(1)).await?;
     text(&created, "fingerprint", FIRST)
 }
 
@@ -103,7 +109,7 @@ async fn control_nodes(fleet: &mut Fleet, fingerprint: &str) -> Result<Vec<&'sta
         fleet.start(name)?;
     }
     for name in &others {
-        fleet.wait_until(name, &format!("{name} runs"), WAIT_TIMEOUT, |_| true).await?;
+        fleet.wait_until(name, &format!("{name} is running"), WAIT_TIMEOUT, |_| true).await?;
         let words = ["control", "promote", name];
         step_with_authority(fleet, name, &words)?.run().await?;
     }
@@ -155,7 +161,7 @@ async fn all(steps: impl Iterator<Item = Result<Step, Failure>>) -> Result<Vec<V
         running.spawn(async move { (number, step.run().await) });
     }
     while let Some(ended) = running.join_next().await {
-        let ended = ended.map_err(|error| Failure::failed("DEMO_STEP_FAILED", format!("a step broke: {error}")));
+        let ended = ended.map_err(|error| Failure::failed("DEMO_STEP_FAILED", format!("a step failed: {error}")));
         let (number, answer) = ended?;
         answers[number] = answer?;
     }
@@ -167,9 +173,11 @@ async fn link(fleet: &mut Fleet, target_port: u16) -> Result<(), Failure> {
     let to = format!("{TARGET}=127.0.0.1:{target_port}");
     fleet.step(FIRST, &["link", "add", LINK, "--from", &from, "--to", &to], None)?.run().await?;
     fleet
-        .wait_until(TARGET, "a relay holds the link's endpoint", WAIT_TIMEOUT, |seen| seen.registered_at() > 0)
+        .wait_until(TARGET, "the link's endpoint is registered with a relay", WAIT_TIMEOUT, |seen| {
+            seen.registered_at() > 0
+        })
         .await?;
-    fleet.wait_until(CONSUMER, "the consumer listens", WAIT_TIMEOUT, super::status::NodeStatus::listens).await?;
+    fleet.wait_until(CONSUMER, "the consumer is listening", WAIT_TIMEOUT, super::status::NodeStatus::listens).await?;
     let listener = (std::net::Ipv4Addr::LOCALHOST, fleet.link_port).into();
     if let Err(error) = traffic::probe(listener, WAIT_TIMEOUT).await {
         let message = format!("the link is open but carries no data: {error}");
@@ -181,8 +189,7 @@ async fn link(fleet: &mut Fleet, target_port: u16) -> Result<(), Failure> {
 }
 
 fn text(answer: &Value, key: &str, name: &str) -> Result<String, Failure> {
-    answer[key]
-        .as_str()
-        .map(str::to_owned)
-        .ok_or_else(|| Failure::failed("DEMO_STEP_FAILED", format!("{name} has answered without `{key}`: {answer}")))
+    answer[key].as_str().map(str::to_owned).ok_or_else(|| {
+        Failure::failed("DEMO_STEP_FAILED", format!("the response from {name} is missing `{key}`: {answer}"))
+    })
 }

@@ -40,14 +40,14 @@ pub(super) async fn show(
         fleet.wait_until(CONSUMER, "the link is listed", WAIT_TIMEOUT, |seen| seen.link_id(LINK).is_some()).await?;
     let path = format!("node/links/link-{}", status.link_id(LINK).unwrap_or_default());
     let before = look_at(fleet, &path).await?;
-    story::note(progress, "every node is a tree of actors, each with its own mailbox and state, under supervisors");
+    story::note(progress, "every node is a supervision tree of actors, each with its own mailbox and state");
 
     let began = Instant::now();
     make_fail(fleet, &path).await?;
     story::note(progress, &format!("the actor {path} listens for the link on {CONSUMER}"));
     story::injected_failure(
         progress,
-        "it is made to fail, by the request that an operator's restart in the console sends",
+        "the actor is forced to fail, using the same request as a restart from the console",
     );
     let deadline = Deadline::new("the supervisor has restarted the actor", CONSUMER);
     let after = loop {
@@ -64,7 +64,9 @@ pub(super) async fn show(
     let restarts = after.restarts;
     story::observed(
         progress,
-        &format!("its supervisor {supervisor} has restarted it (restarts: {restarts}), and the link takes connections"),
+        &format!(
+            "its supervisor {supervisor} restarted it (restarts: {restarts}), and the link accepts connections again"
+        ),
     );
     Ok(json!({
         "node": CONSUMER,
@@ -99,7 +101,7 @@ async fn wait_for_link(fleet: &mut Fleet, listener: &Arc<TcpListener>) -> Result
     let mut serving = JoinSet::new();
     serving.spawn(target::serve(Arc::clone(listener), Traffic::new(0, 0)));
     let address = SocketAddr::from((Ipv4Addr::LOCALHOST, fleet.link_port));
-    let deadline = Deadline::new("the link takes connections again", CONSUMER);
+    let deadline = Deadline::new("the link accepts connections again", CONSUMER);
     while traffic::probe(address, WAIT_TIMEOUT).await.is_err() {
         deadline.pause(fleet).await?;
     }

@@ -55,7 +55,7 @@ pub struct Takeover {
 /// Fails if the port is in use or this is the broken version.
 pub fn serve(port: u16) -> io::Result<()> {
     if std::env::var_os(BROKEN).is_some() {
-        return Err(io::Error::other("this version is broken on purpose"));
+        return Err(io::Error::other("this version is intentionally broken"));
     }
     let epoch = std::env::var("POSTROAD_EPOCH").unwrap_or_default();
     let answer = format!("HTTP/1.1 200 OK\r\ncontent-length: {}\r\nconnection: close\r\n\r\n{epoch}", epoch.len());
@@ -140,14 +140,14 @@ pub(super) async fn show(fleet: &mut Fleet, progress: &ProgressOutput) -> Result
     let node = added.replicas.first().map(|replica| replica.node.clone()).unwrap_or_default();
     story::note(
         progress,
-        &format!("{node} runs the web server {SERVICE}, and a client on {CONSUMER} sends it ten requests a second"),
+        &format!("{node} runs the web server {SERVICE}, and a client on {CONSUMER} sends it ten requests per second"),
     );
     let client = client(ingress);
     tokio::time::sleep(QUIET).await;
     let pid = fleet.kill(&node)?;
     story::injected_failure(
         progress,
-        &format!("{node} is killed (SIGKILL to process {pid}), and its lease on {SERVICE} runs out"),
+        &format!("{node} is killed (SIGKILL to process {pid}), and its lease on {SERVICE} expires"),
     );
     // A blocking join would stall the runtime, and with it the handling of Ctrl-C.
     while !client.is_finished() {
@@ -156,7 +156,7 @@ pub(super) async fn show(fleet: &mut Fleet, progress: &ProgressOutput) -> Result
     let (longest, answers, lost) = client.join().unwrap_or_default();
     let to = next_node(fleet, &node).await?;
     fleet.start(&node)?;
-    story::observed(progress, &format!("{to} runs it now: {}", describe_requests(longest, answers, lost)));
+    story::observed(progress, &format!("it failed over to {to}: {}", describe_requests(longest, answers, lost)));
     Ok(Some((Takeover { from: node, to, longest, answers, lost }, ingress)))
 }
 

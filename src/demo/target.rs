@@ -26,7 +26,7 @@ pub async fn serve(listener: Arc<TcpListener>, traffic: Arc<Traffic>) {
                     flows.spawn(answer(stream, from, Arc::clone(&traffic)));
                 }
                 Err(error) => {
-                    tracing::warn!(%error, "the demonstration's service cannot accept");
+                    tracing::warn!(%error, "the demo's service cannot accept connections");
                     tokio::time::sleep(std::time::Duration::from_millis(10)).await;
                 }
             },
@@ -60,7 +60,7 @@ async fn flow(mut stream: TcpStream, from: SocketAddr, traffic: &Traffic) -> Res
         Some((Kind::Chat, number)) => chat(stream, number).await.map(|()| true),
         Some((Kind::Upload, _)) => take(stream, traffic).await.map(|()| true),
         Some((Kind::Download, _)) => send(stream, traffic).await.map(|()| true),
-        None => Err(Fault::Bytes(format!("a flow from {from} does not begin like one of ours"))),
+        None => Err(Fault::Bytes(format!("a flow from {from} has an unexpected header"))),
     }
 }
 
@@ -70,7 +70,7 @@ async fn chat(stream: TcpStream, flow: u64) -> Result<(), Fault> {
     let mut sequence = 0;
     while read_message(&mut read, &name, flow, sequence).await? {
         let said = write.write_all(&super::test_data::message(flow, sequence)).await;
-        said.map_err(|error| Fault::of(&name, &format!("answering message {sequence}"), &error))?;
+        said.map_err(|error| Fault::of(&name, &format!("replying to message {sequence}"), &error))?;
         sequence += 1;
     }
     write.shutdown().await.map_err(|error| Fault::of(&name, "ending", &error))
@@ -82,7 +82,7 @@ async fn take(stream: TcpStream, traffic: &Traffic) -> Result<(), Fault> {
     let received = traffic.upload.receive(&mut read, u64::MAX).await;
     let (count, hash) = received.map_err(|error| Fault::of(FLOW, "receiving", &error))?;
     let answered = write.write_all(&trailer(count, hash)).await;
-    answered.map_err(|error| Fault::of(FLOW, "answering with the hash", &error))?;
+    answered.map_err(|error| Fault::of(FLOW, "replying with the hash", &error))?;
     write.shutdown().await.map_err(|error| Fault::of(FLOW, "ending", &error))
 }
 
@@ -176,7 +176,7 @@ mod tests {
         let serving = tokio::spawn(serve(listener, Arc::clone(&traffic)));
         run(open(meddler, &traffic), &traffic).await;
         let faults = traffic.faults();
-        assert!(matches!(&faults[..], [Fault::Bytes(said)] if said.contains("other bytes")), "{faults:?}");
+        assert!(matches!(&faults[..], [Fault::Bytes(said)] if said.contains("corrupted")), "{faults:?}");
         assert!(!traffic.upload.is_equal() && traffic.download.is_equal());
         serving.abort();
     }

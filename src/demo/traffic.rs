@@ -365,8 +365,8 @@ pub(super) fn check(flow: &str, sent: (u64, [u8; 32]), received: (u64, [u8; 32])
     }
     let sent = sent.0;
     let received = received.0;
-    let what = if sent == received { "other bytes have arrived" } else { "bytes are missing" };
-    Err(Fault::Bytes(format!("{flow}: {what}: {sent} bytes were sent and {received} have arrived")))
+    let what = if sent == received { "the data is corrupted" } else { "bytes are missing" };
+    Err(Fault::Bytes(format!("{flow}: {what}: sent {sent} bytes, received {received}")))
 }
 
 async fn read_trailer(read: &mut (impl AsyncRead + Unpin), flow: &str) -> Result<(u64, [u8; 32]), Fault> {
@@ -389,8 +389,8 @@ pub(super) fn trailer(count: u64, hash: [u8; 32]) -> [u8; TRAILER_BYTES] {
 pub(super) async fn expect_end(read: &mut (impl AsyncRead + Unpin), flow: &str) -> Result<(), Fault> {
     match read.read(&mut [0]).await {
         Ok(0) => Ok(()),
-        Ok(_) => Err(Fault::Bytes(format!("{flow}: more has arrived than was sent"))),
-        Err(error) => Err(Fault::of(flow, "waiting for its end", &error)),
+        Ok(_) => Err(Fault::Bytes(format!("{flow}: received more data than was sent"))),
+        Err(error) => Err(Fault::of(flow, "waiting for it to close", &error)),
     }
 }
 
@@ -425,7 +425,7 @@ async fn chat(listener: SocketAddr, number: usize, traffic: &Traffic) -> Result<
     if sent == heard {
         return Ok(());
     }
-    Err(Fault::Bytes(format!("{name}: {sent} messages were sent and {heard} came back")))
+    Err(Fault::Bytes(format!("{name}: sent {sent} messages, received {heard} replies")))
 }
 
 /// Reads and verifies message `sequence` of a flow. Returns `false` on EOF between two messages.
@@ -445,5 +445,5 @@ pub(super) async fn read_message(
     if heard == message(flow, sequence) {
         return Ok(true);
     }
-    Err(Fault::Bytes(format!("{name}: message {sequence} has other bytes than were sent")))
+    Err(Fault::Bytes(format!("{name}: message {sequence} is corrupted")))
 }

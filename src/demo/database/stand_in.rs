@@ -43,7 +43,7 @@ impl State {
             return self.status();
         }
         if query != wire::terminated(WRITE) {
-            return wire::error_response("0A000", "a stand-in does not know this query");
+            return wire::error_response("0A000", "the mock server does not support this query");
         }
         match self.role {
             Role::Primary { .. } => {

@@ -32,7 +32,7 @@ pub(super) async fn read_message(stream: &mut TcpStream) -> io::Result<(u8, Vec<
 pub(super) async fn read_body(stream: &mut TcpStream) -> io::Result<Vec<u8>> {
     let length = stream.read_u32().await? as usize;
     if !(LENGTH_BYTES..=BODY_BYTES_MAX).contains(&length) {
-        return Err(io::Error::new(io::ErrorKind::InvalidData, format!("a message has the length {length}")));
+        return Err(io::Error::new(io::ErrorKind::InvalidData, format!("invalid message length {length}")));
     }
     let mut body = vec![0; length - LENGTH_BYTES];
     stream.read_exact(&mut body).await?;

@@ -98,6 +98,8 @@ async fn run(
     tokio::select! {
         biased;
         reason = peer.request(kind) => reason,
-        () = peer.serve(|request, stream| peer.answer(request, stream, own), on_object) => "its session has ended".to_owned(),
+        () = peer.serve(|request, stream| peer.answer(request, stream, own), on_object) => {
+            "its session closed".to_owned()
+        }
     }
 }

@@ -59,7 +59,8 @@ pub(in crate::demo) async fn show(
     story::observed(
         progress,
         &format!(
-            "a viewer gets a live test card (Media over QUIC) through the balancer on {CONSUMER}, from {OLD_RELAY}"
+            "a viewer receives a live test pattern (Media over QUIC) from {OLD_RELAY}, through the balancer on \
+             {CONSUMER}"
         ),
     );
 
@@ -68,7 +69,7 @@ pub(in crate::demo) async fn show(
     let version = publish(fleet, &[new, old], &fingerprint).await?;
     story::change(
         progress,
-        &format!("a new media table, {version}, is published: it sends the test card to the relay {NEW_RELAY}"),
+        &format!("media table {version} is published, which moves the test pattern to relay {NEW_RELAY}"),
     );
     broadcast.wait_for_picture(fleet, version, NEW_RELAY).await?;
     let took = began.elapsed();
@@ -76,8 +77,8 @@ pub(in crate::demo) async fn show(
     story::observed(
         progress,
         &format!(
-            "{version} is active on {CONSUMER}, and the same subscription goes on from {NEW_RELAY}: \
-             longest gap {gap} ms"
+            "{version} is active on {CONSUMER}, and the same subscription continues from {NEW_RELAY}: longest gap \
+             {gap} ms"
         ),
     );
     let result = json!({
@@ -106,7 +107,7 @@ async fn publish(fleet: &Fleet, relays: &[(&str, u16)], fingerprint: &str) -> Re
 
 /// Waits until the balancer has the table and can reach its media relays. Until then, it would reject a publisher.
 async fn wait_for_relays(fleet: &mut Fleet, version: Version) -> Result<(), Failure> {
-    let deadline = Deadline::new("the balancer reaches both media relays", CONSUMER);
+    let deadline = Deadline::new("the balancer can reach both media relays", CONSUMER);
     loop {
         let status = fleet.status(CONSUMER).await?;
         if status.has_media_table(version) && status.media_relays_up() == 2 {
@@ -127,7 +128,7 @@ impl Broadcast {
     /// Waits until the balancer has `version` and forwards media from `relay`, and the viewer has received a frame that
     /// was produced after that.
     async fn wait_for_picture(&mut self, fleet: &mut Fleet, version: Version, relay: &str) -> Result<(), Failure> {
-        let what = format!("the viewer gets the picture from {relay}");
+        let what = format!("the viewer receives video from {relay}");
         let deadline = Deadline::new(&what, CONSUMER);
         loop {
             let status = fleet.status(CONSUMER).await?;

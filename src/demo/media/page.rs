@@ -87,18 +87,18 @@ impl Page {
                 }
                 body {
                     header { span.mark { img src="/icon.svg" alt="" width="22"; "postroad" } span.muted { "demo media" } }
-                    h1 { "Kill the relay. The picture goes on." }
+                    h1 { "Kill the relay. The video keeps playing." }
                     p.muted {
                         "This page subscribes once, over WebTransport, and never reconnects. "
-                        "When a media relay dies, the balancer moves publisher and viewers to the other one."
+                        "When a media relay dies, the balancer moves the publisher and the viewers to the other relay."
                     }
                     p #failure .bad role="alert" {}
                     main {
                         div {
-                            canvas #card width=(WIDTH) height=(HEIGHT) role="img" aria-label="A moving test card"
+                            canvas #card width=(WIDTH) height=(HEIGHT) role="img" aria-label="A moving test pattern"
                                 data-balancer=(self.balancer) data-fingerprint=(self.fingerprint)
                                 data-namespace=(NAMESPACE.join("/")) data-track=(NAME) {}
-                            h3 { "Time between frames" small { "the last 20 seconds; the top is one second" } }
+                            h3 { "Time between frames" small { "last 20 seconds; full height is one second" } }
                             canvas #pauses width="1600" height="160" role="img" aria-label="Time between frames" {}
                         }
                         (self.panel())
@@ -116,12 +116,13 @@ impl Page {
                 p #reason .muted {}
                 ul #relays { @for name in RELAYS { li data-name=(name) { b { (name) } span {} } } }
                 button #kill disabled { "Kill the relay" }
-                p { small { "SIGKILL to a real process, which is then started again. It also happens by itself." } }
-                h3 { "Longest silence" }
+                p { small { "Sends SIGKILL to a real process, which is then restarted. The demo also does this \
+                             automatically." } }
+                h3 { "Longest gap" }
                 output #silence { "–" }
                 h3 { "Frames in this session" }
                 output #frames aria-live="off" { "0" }
-                p { a href=(self.console) target="_blank" { "See it in the cluster's console" } }
+                p { a href=(self.console) target="_blank" { "View in the cluster console" } }
             }
         }
     }

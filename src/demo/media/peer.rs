@@ -77,7 +77,7 @@ impl Peer {
                 }
             }
             kind::PUBLISH_NAMESPACE | kind::SUBSCRIBE_NAMESPACE => hold(&mut stream, &Message::ok()).await,
-            _ => stream.end_with(&Message::error(error::DOES_NOT_EXIST, None, "nobody publishes that here")).await,
+            _ => stream.end_with(&Message::error(error::DOES_NOT_EXIST, None, "no publisher for this track")).await,
         }
     }
 
