@@ -151,9 +151,11 @@ pub(crate) fn check_advertised(config: &Config, advertised: &str) -> Result<(), 
     if listen.is_ipv6() || found.is_empty() || found.iter().any(|address| address.ip().to_canonical().is_ipv4()) {
         return Ok(());
     }
-    let message = format!("{advertised} has only IPv6 addresses, and listen.relay is {listen}, which has only IPv4");
-    let hint =
-        format!("Under [listen], set relay = \"[::]:{}\" here, and outbound = \"[::]:0\" on every node", listen.port());
+    let message = format!("{advertised} resolves only to IPv6 addresses, but listen.relay ({listen}) is IPv4-only");
+    let hint = format!(
+        "Under [listen], set relay = \"[::]:{}\" on this node, and outbound = \"[::]:0\" on every node",
+        listen.port()
+    );
     Err(Failure::failed("CONFIG_INVALID", message).hint(hint))
 }
 
@@ -194,18 +196,19 @@ pub(crate) fn start_failure(error: &StartError, config: &Config) -> Failure {
     match error {
         StartError::Identity(IdentityError::Absent) => not_joined(config),
         StartError::Socket { .. } => Failure::failed(code, error.to_string())
-            .hint("The keys are listen.relay and listen.outbound: postroad config show"),
+            .hint("Check listen.relay and listen.outbound: postroad config show"),
         _ => Failure::failed(code, error.to_string()),
     }
 }
 
 /// The error for a data directory that has not been initialized or joined to a cluster.
 pub(crate) fn not_joined(config: &Config) -> Failure {
-    let message = format!("data directory {} belongs to no node yet", config.node.data.display());
+    let message =
+        format!("this host has not joined a cluster: data directory {} contains no node", config.node.data.display());
     Failure::refused("NOT_JOINED", message).hint(
-        "Create a cluster: postroad setup CLUSTER root@HOST, or by hand postroad init NAME; or join \
-             one with the command that postroad token create prints. For \
-             a host that was reinstalled, create that command with postroad node re-enroll NAME",
+        "To create a cluster: postroad setup CLUSTER root@HOST (or manually: postroad init NAME)\n\
+         To join one, run the command printed by: postroad token create\n\
+         To rejoin after reinstalling this host, run the command printed by: postroad node re-enroll NAME",
     )
 }
 
@@ -215,18 +218,18 @@ pub(crate) fn setup_failure(error: &SetupError) -> Failure {
     let text = error.to_string();
     match error {
         SetupError::AlreadyJoined { .. } => Failure::refused(code, text).hint(
-            "Choose another directory with --data. To reuse this one, start its node, make it leave its cluster, and \
-             move the directory away: postroad node, postroad leave. If the cluster has removed that node, only move the \
-             directory away",
+            "Choose another directory with --data.\n\
+             To reuse this directory, start its node with postroad node, run postroad leave, and move the directory \
+             away. If the node was already removed from the cluster, just move the directory away",
         ),
         // A formatted refusal already contains its code, so convert the refusal instead of quoting it.
         SetupError::Refused(refusal) => refusal.clone().into(),
         SetupError::Join(JoinError::Refused { refusal, .. }) => {
-            Refusal { message: format!("join refused: {}", refusal.message), ..refusal.clone() }.into()
+            Refusal { message: format!("join rejected: {}", refusal.message), ..refusal.clone() }.into()
         }
         SetupError::Join(error) => Failure::new(error.kind(), code, text),
         SetupError::Unresolved(_) => Failure::new(Kind::Unreachable, code, text)
-            .hint("Check how the names are spelled, and this host's DNS; the token is still unused"),
+            .hint("Check the spelling of the host names and this host's DNS. The token has not been used"),
         _ => Failure::failed(code, text),
     }
 }
@@ -296,7 +299,12 @@ pub(crate) fn raise_open_files() {
     if current.is_some_and(|current| current < wanted)
         && let Err(error) = setrlimit(Resource::Nofile, Rlimit { current: Some(wanted), maximum })
     {
-        tracing::warn!(%error, current, wanted, "cannot raise the open file limit: fewer connections are possible");
+        tracing::warn!(
+            %error,
+            current,
+            wanted,
+            "cannot raise the open file limit, which restricts the number of connections"
+        );
     }
 }
 
@@ -317,8 +325,9 @@ async fn run_until_stopped(
     }
     if config.workload.run && systemd::is_service() && !activation::is_configured() {
         tracing::warn!(
-            "this systemd unit was not installed for workloads, so they may not start, and systemd neither \
-             enforces their limits nor stops them cleanly. Install it again, with the same flags as before: postroad service install"
+            "workloads may fail to start, because this systemd unit was installed without workload support. systemd \
+             will not enforce their limits or stop them cleanly. Reinstall the unit with the same flags as before: \
+             postroad service install"
         );
     }
     // The disk port holds the directory's lock. This clone keeps it until we return, so no second process can start.
@@ -359,7 +368,7 @@ async fn run_until_stopped(
         }
     };
     if let (Some(address), None) = (config.health.dns_listen, &dns) {
-        worker::warn(format!("DNS queries are not answered: health.dns_listen {address} is in use or not permitted"));
+        worker::warn(format!("DNS is not served, because health.dns_listen {address} is in use or not permitted"));
     }
     let admin = roles.serve(&node).await;
     let requests = HttpServer::start(&config.http, &node);
@@ -430,14 +439,14 @@ async fn run_until_stopped(
             let name = &context.name;
             let cluster = &context.cluster;
             let data = quoted_path(&config.node.data);
-            let message = format!("{name} was removed from {cluster}, so it has stopped");
+            let message = format!("{name} stopped because it was removed from {cluster}");
             Err(Failure::refused("NODE_REMOVED", message).hint(format!(
-                "To return, remove {data} and join again with a new token: postroad token create, on a control node"
+                "To rejoin, delete {data} and join with a new token from a control node: postroad token create"
             )))
         }
         Why::Unconnected(failure) => Err(failure),
-        Why::Ended(how) => Err(Failure::failed("NODE_FAILED", format!("the node's actors have stopped: {how}"))
-            .hint("The log has the cause")),
+        Why::Ended(how) => Err(Failure::failed("NODE_FAILED", format!("the node's actors stopped: {how}"))
+            .hint("See the log for the cause")),
     }
 }
 

@@ -45,7 +45,7 @@ pub(crate) struct Plan {
 #[allow(clippy::needless_pass_by_value, reason = "it is passed to map_err")]
 fn failed(error: io::Error) -> Failure {
     Failure::failed("NO_SUPERVISOR", format!("could not start the supervisor: {error}"))
-        .hint("Check that /proc is mounted, and the limits on processes and open files")
+        .hint("Check that /proc is mounted, and check the limits on processes and open files")
 }
 
 impl Plan {

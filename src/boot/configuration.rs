@@ -30,8 +30,8 @@ pub(crate) fn load_config(file: Option<PathBuf>, data: Option<PathBuf>) -> Resul
     let sources = sources(file, data);
     config::load(&sources).map_err(|failure| match of_later_release(&sources) {
         Some((_, release)) => failure.hint(format!(
-            "This command is release {}, and an update has installed {release}, which may accept that. Install the \
-             package or tarball of {release}, or have the node check the file: postroad node reload",
+            "This command is release {}, but an update installed {release}, which may accept this configuration. \
+             Install the package or tarball of {release}, or let the node check the file: postroad node reload",
             version()
         )),
         None => failure,

@@ -23,9 +23,12 @@ pub(super) async fn failure(node: &NodeHandle) -> Failure {
         return future::pending().await;
     }
     let reasons = some(node.control().dial_failures());
-    let message =
-        format!("{} has joined, but reached no control node within {} s: {reasons}", context.name, TIMEOUT.as_secs());
+    let message = format!(
+        "{} joined the cluster, but could not reach a control node within {} s: {reasons}",
+        context.name,
+        TIMEOUT.as_secs()
+    );
     // After any other kind of failure, the supervisor would start another worker.
     Failure::refused("NOT_CONNECTED", message)
-        .hint("Check those addresses and the firewall. Then start the node, which needs no new token: postroad node")
+        .hint("Check these addresses and the firewall. You do not need a new token. Then start the node: postroad node")
 }

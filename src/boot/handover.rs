@@ -79,7 +79,7 @@ impl Handover<'_> {
 /// Passes the detached connections to the supervisor and returns their counts. On failure, all count as reset.
 async fn deposit(node: &NodeHandle, Detached { kept, reset }: Detached) -> Detached {
     if let Err(error) = node.hand_over().await {
-        tracing::error!(%error, "cannot leave the connections with the supervisor, so they are reset");
+        tracing::error!(%error, "resetting connections, because they could not be handed over to the supervisor");
         return Detached { kept: 0, reset: kept + reset };
     }
     tracing::info!(kept, reset, "connections handed over");

@@ -16,10 +16,10 @@ pub(super) async fn replace_worker(node: Arc<NodeHandle>) {
     loop {
         role::outdated(node.control(), node.role()).await;
         if let Err(failure) = worker::replace(Request { force: false, tag: ROLE_RELOAD.to_owned() }) {
-            return tracing::warn!(%failure, "this node takes its new role at its next start");
+            return tracing::warn!(%failure, "the new role takes effect when this node next starts");
         }
         let reason = worker::outcome(ROLE_RELOAD).await.and_then(|reload| reload.reason);
-        tracing::warn!(reason, "the worker was not replaced, so this node still runs in its previous role");
+        tracing::warn!(reason, "this node keeps its previous role, because the worker was not replaced");
         tokio::time::sleep(pause).await;
         pause = pause.saturating_mul(2).min(RETRY_MAX);
     }

@@ -7,5 +7,7 @@ use postroad_services::workload::docker::engine::SystemEngine;
 pub(crate) async fn release(config: &Config) -> Option<String> {
     let socket = config.workload.engine.as_deref()?;
     let error = SystemEngine::release_volumes(&config.node.data, socket).await.err()?;
-    Some(format!("a container named postroad-volumes-… may still run, so remove it with docker rm --force: {error}"))
+    Some(format!(
+        "a container named postroad-volumes-… may still be running (remove it with docker rm --force): {error}"
+    ))
 }

@@ -14,9 +14,9 @@ impl Why {
     pub(super) fn as_str(&self) -> &str {
         match self {
             Self::Signal(name) => name,
-            Self::Left => "it has left the cluster",
+            Self::Left => "it left the cluster",
             Self::Removed => "it was removed from the cluster",
-            Self::Unconnected(_) => "it has never connected",
+            Self::Unconnected(_) => "it never connected",
             Self::Ended(how) => how,
         }
     }

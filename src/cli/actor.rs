@@ -74,7 +74,7 @@ impl Command {
             Failure::failed("FILE_UNWRITABLE", format!("could not write {}: {error}", file.display()))
         })?;
         output.human = format!(
-            "{} has events {} to {} of {} on {}; replay them: simulations replay {}",
+            "{} contains events {} to {} of {} on {}\nTo replay them: simulations replay {}",
             file.display(),
             recording.first,
             recording.last,

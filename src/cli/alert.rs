@@ -61,7 +61,7 @@ impl Command {
 fn result(test: &TestResult, style: Style) -> String {
     let integration = test.integration;
     match &test.error {
-        None => format!("{integration}: {} in {} ms", style.good("arrived"), test.took_ms),
+        None => format!("{integration}: {} in {} ms", style.good("delivered"), test.took_ms),
         Some(error) => format!("{integration}: {}: {error}", style.bad("failed")),
     }
 }
@@ -83,31 +83,30 @@ fn list(alerts: &Alerts, style: Style) -> String {
             table.row([String::new(), line, String::new(), String::new()]);
         }
     }
-    let mut lines = vec![if table.is_empty() { "No alert is open.".to_owned() } else { table.render(style) }];
+    let mut lines = vec![if table.is_empty() { "No open alerts.".to_owned() } else { table.render(style) }];
     for message in &alerts.waiting {
         let kind = message.kind.as_str();
         let count = message.count;
         let at = ago(message.at);
         lines.push(format!(
-            "Delivery of message {} ({kind}, problems: {count}) of {at} failed for some integrations",
+            "Message {} ({kind}, problems: {count}, sent {at}) could not be delivered to some integrations",
             message.id
         ));
     }
     for OmittedProblems { node, count } in &alerts.omitted {
-        let whose = node.as_ref().map_or_else(String::new, |node| format!(" that {node} reports"));
-        lines.push(format!("Further problems{whose}, which have no alert because too many are open: {count}"));
+        let whose = node.as_ref().map_or_else(String::new, |node| format!(" reported by {node}"));
+        lines.push(format!("Additional problems{whose} that have no alert because too many alerts are open: {count}"));
     }
     for (integration, error) in &alerts.failures {
         lines.push(style.bad(format_args!("{integration}: {error}")));
     }
     if alerts.lost > 0 {
-        lines.push(format!(
-            "Messages that could not be delivered (the next message reports their number): {}",
-            alerts.lost
-        ));
+        lines.push(format!("Undelivered messages (the next message includes this count): {}", alerts.lost));
     }
     if alerts.integrations.as_ref().is_some_and(std::collections::BTreeSet::is_empty) {
-        lines.push("Nobody is notified: the leading control node has no [alert] in its postroad.toml".to_owned());
+        lines.push(
+            "No notifications are sent, because the leader has no [alert] section in its postroad.toml".to_owned(),
+        );
     }
     lines.join("\n")
 }

@@ -53,7 +53,7 @@ impl Command {
         let answer = context.send(endpoint::BACKUP.request())?;
         // Do not use `read` here: its error would quote the response, which is the unencrypted backup.
         let document: BackupDocument = serde_json::from_value(answer.data)
-            .map_err(|_| Failure::failed("ANSWER_MALFORMED", "the node's answer has an unknown format"))?;
+            .map_err(|_| Failure::failed("ANSWER_MALFORMED", "the node's response has an unknown format"))?;
         let written = file::encrypt(&document, lock).and_then(|bytes| write(&self.file, &bytes).map(|()| bytes.len()));
         let bytes = written
             .map_err(|error| Failure::failed("BACKUP_UNWRITTEN", format!("could not write {shown}: {error}")))?;
@@ -63,8 +63,8 @@ impl Command {
         let key = if self.recipients.is_empty() { "" } else { " --identity KEY-FILE" };
         let human = format!(
             "wrote a backup of {} to {shown} ({})\n\
-             Keep it off the control nodes. A restore also needs the authority file.\n\
-             To test the file: postroad restore {shown} --check{key}",
+             Do not store it on a control node. To restore it, you also need the authority file.\n\
+             To test the backup: postroad restore {shown} --check{key}",
             document.cluster,
             format::bytes(bytes as u64)
         );
@@ -76,8 +76,8 @@ impl Command {
     fn check_destination(&self, context: &Context) -> Result<(), Failure> {
         if file::is_standard_stream(&self.file) {
             if context.global.json || io::stdout().is_terminal() {
-                return Err(Failure::usage("with -, the backup itself goes to standard output, and it is binary")
-                    .hint("Send it to a file or a pipe, and leave --json out"));
+                return Err(Failure::usage("cannot write the binary backup (-) to a terminal or together with --json")
+                    .hint("Redirect standard output to a file or a pipe, and omit --json"));
             }
             return Ok(());
         }
@@ -87,7 +87,7 @@ impl Command {
         let (why, hint) = if self.replace {
             ("is not a backup", "Choose another name")
         } else {
-            ("already exists", "Choose another name, such as one with the date, or add --replace")
+            ("already exists", "Choose another name, for example with the date in it, or add --replace")
         };
         let message = format!("{} {why} and was not overwritten", quoted_path(&self.file));
         Err(Failure::refused("BACKUP_EXISTS", message).hint(hint))

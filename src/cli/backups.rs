@@ -184,8 +184,8 @@ fn explain_new_key(failure: Failure, key_file: &Path, is_new: bool) -> Failure {
         return failure;
     }
     failure.hint(format!(
-        "{} did not exist, so its key is new and opens nothing. Give the key file of the backups that are there, or \
-         name another location",
+        "{} did not exist, so a new key was generated, which cannot decrypt the existing backups. Pass their key \
+         file, or choose another location",
         quoted_path(key_file)
     ))
 }
@@ -193,15 +193,17 @@ fn explain_new_key(failure: Failure, key_file: &Path, is_new: bool) -> Failure {
 /// Follows the requested backups. `ending` is appended to the output, even if the command is interrupted.
 fn follow(context: &Context, answer: Output, scope: Scope<'_>, no_wait: bool, ending: &str) -> Result<Output, Failure> {
     if no_wait {
-        let human = format!("The backups begin. See how they go: postroad backups list{ending}");
+        let human = format!("Backups requested. To check their progress: postroad backups list{ending}");
         return Ok(Outcome::Detached.mark(Output { human, ..answer }));
     }
     let interrupt = Interrupt::catch(context.global.json);
     let progress = ProgressOutput::new(context.style, context.global.json);
     let mut printed = BTreeSet::new();
     let followed = backups::follow(&context.client()?, answer, scope, &mut |page, answer| {
-        let human =
-            format!("\nThe command was interrupted, and the backups continue. See them: postroad backups list{ending}");
+        let human = format!(
+            "\nInterrupted. The backups continue in the background. To check their progress: postroad backups \
+             list{ending}"
+        );
         interrupt.prepare(Outcome::Interrupted.mark(Output { human, ..answer.clone() }));
         for step in text::steps(page, scope) {
             if printed.insert(step.clone()) {

@@ -148,8 +148,8 @@ impl Command {
         match &self.verb {
             Verb::Database { log } => {
                 let missing = || {
-                    Failure::usage("a balancer needs a configuration file, and none was given")
-                        .hint("Create one: postroad balancer example > proxy.toml; then pass --config proxy.toml")
+                    Failure::usage("the balancer needs a configuration file")
+                        .hint("Create one and pass it with --config: postroad balancer example > proxy.toml")
                 };
                 let file = context.global.config.as_ref().ok_or_else(missing)?;
                 let Some(launch) = worker::launch() else {
@@ -189,7 +189,7 @@ impl Command {
                 let config = balancer::check(file, if *role { NodeSource::Cluster } else { NodeSource::Own })?;
                 let nodes: Vec<&String> = config.nodes.keys().collect();
                 let has = if *role {
-                    "the cluster holds its list of database nodes".to_owned()
+                    "its database nodes are managed by the cluster".to_owned()
                 } else {
                     format!("{} nodes", nodes.len())
                 };
@@ -224,7 +224,7 @@ fn configured_admin(file: &Path, context: &Context) -> Result<SocketAddr, Failur
                 .iter()
                 .map(|(name, address)| format!("--admin {} for {name}", quoted(address.to_string())))
                 .collect();
-            let message = format!("{} names {} balancers", file.display(), several.len());
+            let message = format!("{} lists {} balancers", file.display(), several.len());
             Err(Failure::usage(message).hint(format!("Choose one: {}", each.join(", "))))
         }
     }
@@ -253,8 +253,8 @@ fn text(status: &BalancerStatus, style: Style) -> String {
         (Some(primary), _) => {
             format!("writes go to {primary}, database epoch {}", status.epoch.unwrap_or_default())
         }
-        (None, Some(why)) => style.bad(format_args!("writes are refused: {why}")),
-        (None, None) => style.bad("writes are refused"),
+        (None, Some(why)) => style.bad(format_args!("writes are rejected: {why}")),
+        (None, None) => style.bad("writes are rejected"),
     };
     let mut lines =
         vec![format!("postroad {} · up {uptime} · generation {} · {primary}", status.version, status.generation)];
@@ -265,14 +265,18 @@ fn text(status: &BalancerStatus, style: Style) -> String {
     for port in &status.ports {
         let totals = port.totals;
         let word = port.port.as_str();
-        let shut = port.failure.as_ref().map(|why| style.bad(format_args!(" · not open: {why}"))).unwrap_or_default();
-        lines.push(format!("  {word}  {} · {} passed, {} refused{shut}", port.address, totals.passed, totals.refused));
+        let shut =
+            port.failure.as_ref().map(|why| style.bad(format_args!(" · not listening: {why}"))).unwrap_or_default();
+        lines.push(format!(
+            "  {word}  {} · {} forwarded, {} rejected{shut}",
+            port.address, totals.passed, totals.refused
+        ));
     }
     if let Some(primary) = &status.primary
         && status.ports.iter().any(|port| port.port == Port::Ro)
         && !status.nodes.iter().any(|node| node.report.reads)
     {
-        lines.push(style.warning(format_args!("no replica can take reads, so they go to {primary} too")));
+        lines.push(style.warning(format_args!("reads also go to {primary}, because no replica can serve them")));
     }
     let mut table = Table::new([
         "node", "address", "role", "epoch", "health", "conn/max", "active", "lag", "rw", "ro", "score", "reads",
@@ -287,7 +291,7 @@ fn text(status: &BalancerStatus, style: Style) -> String {
         let report = &node.report;
         let say = |what: &str, why: &Option<String>| why.as_ref().map(|why| format!("  {} {what}: {why}", report.node));
         lines.extend(say("is excluded", &report.aside));
-        lines.extend(say("gets no reads", &report.no_reads).filter(|_| report.healthy));
+        lines.extend(say("receives no reads", &report.no_reads).filter(|_| report.healthy));
         // The failures of an excluded node are already shown above.
         lines.extend(say("last probe", &report.probe_error).filter(|_| report.healthy));
     }

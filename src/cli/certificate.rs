@@ -26,7 +26,7 @@ use postroad_host::{
 
 use super::Context;
 
-const OUTCOME: &str = "Orders run in the background; see their outcome: postroad certificate list";
+const OUTCOME: &str = "Orders run in the background. To see the result: postroad certificate list";
 
 pub(super) const LETS_ENCRYPT: &str = "https://acme-v02.api.letsencrypt.org/directory";
 
@@ -105,8 +105,8 @@ impl Command {
         let list = list(&page, context);
         output.human = match &self.verb {
             Verb::List | Verb::Disable => list,
-            Verb::Enable { .. } => format!("{list}\n\nThe first order shows whether the authority answers. {OUTCOME}"),
-            Verb::Renew { name } => format!("A new certificate for {} was requested. {OUTCOME}", printable(name)),
+            Verb::Enable { .. } => format!("{list}\n\nThe CA is not contacted until the first order. {OUTCOME}"),
+            Verb::Renew { name } => format!("Requested a new certificate for {}. {OUTCOME}", printable(name)),
         };
         Ok(output)
     }
@@ -115,7 +115,7 @@ impl Command {
 fn roots(file: &Path) -> Result<Vec<String>, Failure> {
     let roots = pem::read_certificates(file).map_err(|error| {
         Failure::usage(format!("could not use {}: {error}", file.display()))
-            .hint("Give --ca a PEM file with the root certificate of the authority's server")
+            .hint("--ca must be a PEM file with the root certificate of the CA's server")
     })?;
     Ok(roots.iter().map(|root| BASE64.encode(root)).collect())
 }
@@ -128,11 +128,11 @@ fn list(page: &CertificatePage, context: &Context) -> String {
         table.row([known.name.clone(), nodes, source(known), expiry(known, page.now), next]);
     }
     let mut lines = vec![match &page.directory {
-        Some(directory) => format!("ACME is enabled, with {}", printable(directory)),
+        Some(directory) => format!("ACME is enabled, using {}", printable(directory)),
         None => "ACME is not enabled".to_owned(),
     }];
     lines.push(if table.is_empty() {
-        "no workload or link has an https:// address yet; to give one: postroad workload set NAME --url https://HOST"
+        "no workload or link has an https:// address yet. To add one: postroad workload set NAME --url https://HOST"
             .to_owned()
     } else {
         table.render(context.style)
@@ -158,7 +158,7 @@ fn expiry(known: &CertificateStatus, now: WallTime) -> String {
 }
 
 fn next_order(known: &CertificateStatus, now: WallTime) -> Option<String> {
-    let running = known.ordered_by.as_ref().map(|node| format!("under way on {node}"));
+    let running = known.ordered_by.as_ref().map(|node| format!("in progress on {node}"));
     running.or_else(|| known.next_attempt.map(|at| relative_time(at.max(now), now)))
 }
 
@@ -166,7 +166,7 @@ fn next_order(known: &CertificateStatus, now: WallTime) -> Option<String> {
 fn trouble(known: &CertificateStatus) -> Option<String> {
     let text = match (&known.problem, &known.hint) {
         (Some(problem), Some(hint)) => format!("{problem}. {hint}"),
-        _ => format!("the last order for {} has failed: {}", known.name, known.last_error.as_ref()?),
+        _ => format!("the last order for {} failed: {}", known.name, known.last_error.as_ref()?),
     };
     Some(printable(&text).into_owned())
 }
@@ -195,7 +195,10 @@ pub(super) fn warnings(context: &Context, workload: &Name) -> Vec<String> {
             let awaited = |known: &CertificateStatus| {
                 let is_awaited = known.expires.is_none() && next_order(known, page.now).is_some();
                 is_awaited.then(|| {
-                    format!("a certificate for {} is being ordered; see: postroad certificate list", known.name)
+                    format!(
+                        "a certificate for {} is being ordered. To check its status: postroad certificate list",
+                        known.name
+                    )
                 })
             };
             return own().filter_map(|known| trouble(known).or_else(|| awaited(known))).collect();

@@ -70,8 +70,8 @@ impl Command {
 /// Returns the summary for a check that found no errors.
 pub(super) fn checked(warnings: &[String]) -> String {
     match warnings.len() {
-        0 => "nothing is wrong".to_owned(),
-        count => format!("no error, but {}", postroad_host::output::format::plural(count as u64, "warning")),
+        0 => "no problems found".to_owned(),
+        count => format!("no errors, {}", postroad_host::output::format::plural(count as u64, "warning")),
     }
 }
 
@@ -85,8 +85,8 @@ fn check(loaded: &Loaded) -> Output {
     let keys = postroad_host::output::format::plural(from_file as u64, "key");
     let found = checked(&loaded.warnings);
     let human = format!(
-        "{name}: {found}; {keys} set here, {from_above} by the environment or flags, \
-         {by_default} at their default"
+        "{name}: {found}; {keys} set in the file, {from_above} by the environment or flags, {by_default} left at the \
+         default"
     );
     let data = json!({ "file": file, "from_file": from_file, "from_above": from_above, "by_default": by_default });
     Output::new(data, human).warn(loaded.warnings.clone())

@@ -56,12 +56,14 @@ impl Command {
     /// Fails if the node is not running. The error is also sent in the greeting.
     pub fn run(&self, context: &Context) -> Result<Output, Failure> {
         if io::stdin().is_terminal() {
-            return Err(Failure::usage("postroad connect is what other commands run over ssh, and takes no terminal")
-                .hint("To reach a cluster from this machine: postroad context add NAME TARGET"));
+            return Err(Failure::usage(
+                "postroad connect is used by other commands over SSH, and cannot run on a terminal",
+            )
+            .hint("To connect to a cluster from this machine: postroad context add NAME TARGET"));
         }
         let opened = if self.console { console(context) } else { self.api(context) };
         let envelope = opened.as_ref().map_or_else(Failure::envelope, |(_, data)| json!({ "data": data }));
-        let lost = |error: io::Error| Failure::unreachable(format!("the connection has ended: {error}"));
+        let lost = |error: io::Error| Failure::unreachable(format!("connection lost: {error}"));
         // Bypass `stdout`, which is line-buffered.
         let mut output = File::from(io::stdout().as_fd().try_clone_to_owned().map_err(lost)?);
         // Start with a newline, because a login script may have printed an unterminated line.
@@ -136,8 +138,10 @@ pub(super) fn own_console(context: &Context) -> Result<(TcpStream, &'static str)
     api(context, None)?;
     let console = context.locate_node()?.console;
     let off = |why: String| {
-        Failure::refused("CONSOLE_OFF", format!("the node serves no console: {why}"))
-            .hint("Set serve = \"on\" and a free address in [console] of its configuration, and reload the node")
+        Failure::refused("CONSOLE_OFF", format!("the node's console is not available: {why}")).hint(
+            "Under [console] in the node's configuration, set serve = \"on\" and an unused address. Then reload the \
+             node",
+        )
     };
     if !console.serve {
         return Err(off("console.serve is off".to_owned()));

@@ -71,9 +71,9 @@ fn make_token(context: &Context, name: &Name, role: Role) -> Result<Output, Fail
     let acting = ActionFiles::within(&config.node.data);
     let token = acting.make_token(name, role)?;
     let file = acting.tokens.display();
-    let off = "the page Act of this node is read-only; to allow its actions, start the node with console.act = \"on\"";
+    let off = "the Act page is read-only on this node. To enable its actions, start the node with console.act = \"on\"";
     let human = format!(
-        "{token}\nThe token is not shown again. {file} has its hash; to revoke the token, remove its line there."
+        "{token}\nThis token will not be shown again. To revoke it, delete the line with its hash from {file}."
     );
     let warnings = (role == Role::Act && !config.console.act).then(|| off.to_owned());
     Ok(Output::new(json!({ "name": name, "role": role.as_str(), "token": token, "file": acting.tokens }), human)

@@ -73,7 +73,8 @@ impl Command {
             Verb::Use { name } => {
                 let saved = saved::named(name)?;
                 saved.make_current()?;
-                Ok(Output::new(describe(&saved)?, format!("{name} is the current context")).warn(overruled(context)))
+                Ok(Output::new(describe(&saved)?, format!("{name} is now the current context"))
+                    .warn(overruled(context)))
             }
             Verb::Remove { name, nodes } => remove(name, nodes),
         }
@@ -93,9 +94,12 @@ fn describe(saved: &Saved) -> Result<Value, Failure> {
 /// Returns a warning if something overrides the current context.
 fn overruled(context: &Context) -> Option<String> {
     match &context.wish.context {
-        Some(other) => Some(format!("--context or POSTROAD_CONTEXT chooses {other:?}, whichever context is current")),
-        None => route::has_own_node()
-            .then(|| "this host has a node, so commands use a context only with --context or --node".to_owned()),
+        Some(other) => {
+            Some(format!("--context or POSTROAD_CONTEXT selects {other:?}, which overrides the current context"))
+        }
+        None => route::has_own_node().then(|| {
+            "this host runs a node, so commands only use a context if you pass --context or --node".to_owned()
+        }),
     }
 }
 
@@ -118,7 +122,7 @@ fn list(context: &Context) -> Result<Output, Failure> {
         }
     }
     let human = if all.is_empty() {
-        "There is no context. For a cluster that runs: postroad context add NAME TARGET".to_owned()
+        "No contexts yet. To add one for an existing cluster: postroad context add NAME TARGET".to_owned()
     } else {
         warnings.extend(overruled(context));
         table.render_whole(context.style)
@@ -128,11 +132,13 @@ fn list(context: &Context) -> Result<Output, Failure> {
 
 fn add(context: &Context, name: &Name, targets: &[Target], authority: Option<&Path>) -> Result<Output, Failure> {
     if name.as_str() == route::THIS_HOST {
-        return Err(Failure::usage("the context localhost always means this host's node").hint("Choose another name"));
+        return Err(
+            Failure::usage("the context name localhost is reserved for this host's node").hint("Choose another name")
+        );
     }
     if let Some(path) = authority.filter(|path| !path.is_file()) {
         let message = format!("the authority {} is not a file", quoted_path(path));
-        return Err(Failure::failed("AUTHORITY_UNREADABLE", message).hint("Check the path, or leave --authority out"));
+        return Err(Failure::failed("AUTHORITY_UNREADABLE", message).hint("Check the path, or omit --authority"));
     }
     let mut saved =
         Saved::read(name)?.unwrap_or_else(|| Saved { name: name.clone(), hosts: Vec::new(), authority: None });
@@ -147,10 +153,10 @@ fn add(context: &Context, name: &Name, targets: &[Target], authority: Option<&Pa
             .filter(|known| (&known.cluster, &known.fingerprint) != (&status.cluster, &status.fingerprint))
         {
             let message = format!(
-                "{target} is in another cluster ({}) than {} ({}), so nothing was saved",
+                "{target} is in a different cluster ({}) from {} ({}); nothing was saved",
                 status.cluster, known.node.name, known.cluster
             );
-            return Err(Failure::refused("CONTEXT_MIXED", message).hint("Give each cluster a context of its own"));
+            return Err(Failure::refused("CONTEXT_MIXED", message).hint("Use a separate context for each cluster"));
         }
         let host = Host { target: target.clone(), node: status.node.name.clone() };
         saved.hosts.retain(|other| other.target != host.target || other.node == host.node);
@@ -176,7 +182,7 @@ fn add(context: &Context, name: &Name, targets: &[Target], authority: Option<&Pa
     } else {
         format!("To make it the current context: postroad context use {name}")
     };
-    let human = format!("{name} has {}\n{next}", some(saved.hosts.iter().map(|host| host.node.as_str())));
+    let human = format!("context {name} contains {}\n{next}", some(saved.hosts.iter().map(|host| host.node.as_str())));
     Ok(Output::new(describe(&saved)?, human).warn(overruled(context)))
 }
 
@@ -189,25 +195,30 @@ pub(super) fn forget_removed_node(context: &Context, node: &str) -> Option<Strin
     let name = &saved.name;
     if saved.hosts.is_empty() {
         return Some(format!(
-            "{node} is the only host of the context {name}. Remove that context, and add it with another host: postroad \
-             context remove {name}"
+            "{node} is the only host in context {name}. Remove the context, and then add it again with another host: \
+             postroad context remove {name}"
         ));
     }
     let failure = saved.save().err()?;
-    Some(format!("{node} is still in the context: {}. Try: postroad context remove {name} {node}", failure.message))
+    Some(format!(
+        "could not remove {node} from the context: {}. Try: postroad context remove {name} {node}",
+        failure.message
+    ))
 }
 
 fn remove(name: &Name, nodes: &[Name]) -> Result<Output, Failure> {
     if !nodes.is_empty() {
         let mut saved = saved::named(name.as_str())?;
         if let Some(node) = nodes.iter().find(|node| !saved.hosts.iter().any(|host| host.node == **node)) {
-            let message = format!("{name} has no host {node}, so nothing was removed");
-            return Err(Failure::not_found("HOST_NOT_IN_CONTEXT", message).hint("See them all: postroad context list"));
+            let message = format!("context {name} has no host {node}; nothing was removed");
+            return Err(
+                Failure::not_found("HOST_NOT_IN_CONTEXT", message).hint("To list the hosts: postroad context list")
+            );
         }
         saved.hosts.retain(|host| !nodes.contains(&host.node));
         if !saved.hosts.is_empty() {
             saved.save()?;
-            let human = format!("{name} has {}", some(saved.hosts.iter().map(|host| host.node.as_str())));
+            let human = format!("context {name} contains {}", some(saved.hosts.iter().map(|host| host.node.as_str())));
             return Ok(Output::new(describe(&saved)?, human));
         }
     }
@@ -218,7 +229,8 @@ fn remove(name: &Name, nodes: &[Name]) -> Result<Output, Failure> {
         Err(_) => None,
     };
     saved::remove(name)?;
-    let kept = authority.map(|path| format!("\nIts authority stays in {}", quoted_path(&path))).unwrap_or_default();
-    let human = format!("the context {name} is removed, and its cluster runs on{kept}");
+    let kept =
+        authority.map(|path| format!("\nThe authority file is still at {}", quoted_path(&path))).unwrap_or_default();
+    let human = format!("removed context {name}; the cluster is not affected{kept}");
     Ok(Output::new(json!({ "name": name, "hosts": [] }), human))
 }

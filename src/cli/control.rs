@@ -139,9 +139,12 @@ impl Command {
                 Ok(output)
             }
             Verb::Remove { name, yes } => {
-                confirm(*yes, &format!("{name} permanently loses its vote, its relay and its place in the cluster"))?;
+                confirm(
+                    *yes,
+                    &format!("{name} will be permanently removed from the cluster, including its vote and its relay"),
+                )?;
                 let mut output = context.send(endpoint::CONTROL_REMOVE.request(segment(name)?))?;
-                output.human = format!("{name} is removed; to return, it must join again from an empty data directory");
+                output.human = format!("removed {name}. To rejoin, it must start from an empty data directory");
                 Ok(output)
             }
             Verb::Recover { lost, yes } => recover(context, lost, *yes),
@@ -149,18 +152,15 @@ impl Command {
             Verb::Connect { address } => {
                 let mut output =
                     context.send(endpoint::CONTROL_CONNECT.with(&ConnectControl { address: address.clone() }))?;
-                output.human = format!("a control node answers at {address}, and this node connects to it");
+                output.human = format!("found a control node at {address}; this node is connecting to it");
                 Ok(output)
             }
             Verb::StepDown => {
                 let (types::SteppedDown { before, leader }, mut output) =
                     context.call(endpoint::CONTROL_STEP_DOWN.request())?;
                 let none = || "none".to_owned();
-                output.human = format!(
-                    "{} is the leader now, instead of {}",
-                    leader.unwrap_or_else(none),
-                    before.unwrap_or_else(none)
-                );
+                output.human =
+                    format!("{} is now the leader (was {})", leader.unwrap_or_else(none), before.unwrap_or_else(none));
                 Ok(output)
             }
         }
@@ -170,7 +170,10 @@ impl Command {
 fn recover(context: &Context, lost: &[String], yes: bool) -> Result<Output, Failure> {
     confirm(
         yes,
-        &format!("{} can never return to the cluster, and changes that only they had are lost", lost.join(", ")),
+        &format!(
+            "changes that only {} had will be lost, and those nodes can never rejoin the cluster",
+            lost.join(", ")
+        ),
     )?;
     let config = context.load_config()?.config;
     let owner = postroad_host::system::owner::act_as(&config.node.data)?;
@@ -184,18 +187,19 @@ fn recover(context: &Context, lost: &[String], yes: bool) -> Result<Output, Fail
     let advice = Advice::new(context.global.config.as_ref(), context.global.data.as_ref(), &config);
     let start = advice.start_steps();
     let postroad = advice.postroad();
-    let mut human = format!("this node is the only control node of {} now\n\nNext:\n{start}", recovered.cluster);
+    let mut human = format!("this node is now the only control node of {}\n\nNext:\n{start}", recovered.cluster);
     for (name, member) in &recovered.lost {
         if let Some(reason) = &member.kept_since {
             let again = format!(
-                "{postroad} node re-enroll {name}\n      puts a new host in its place, which is kept because {reason}"
+                "{postroad} node re-enroll {name}\n\
+                 \x20     replaces the host of this node, which stays in the cluster because {reason}"
             );
             human.extend(["\n  ", &again]);
         }
     }
     human.extend(["\n", &advice.more_controls()]);
     human.push_str(
-        "\n\nUnused tokens are revoked. If a lost host was stolen, give every secret a new value, and replace each \
+        "\n\nAll unused tokens were revoked. If a lost host was stolen, rotate every secret and replace each \
          certificate: postroad certificate renew NAME",
     );
     let lost: Vec<&str> = recovered.lost.iter().map(|(name, _)| name.as_str()).collect();
@@ -235,18 +239,20 @@ fn promote_by(
     }
     let Promoted { node, certified, voted, .. } = promoted;
     output.human = match (certified, voted) {
-        (false, false) => format!("{node} was certified and votes already"),
-        (true, false) => format!("{node} is certified: it can issue certificates and sign policies"),
-        (false, true) => format!("{node} votes\nTo undo: postroad control demote {node}"),
+        (false, false) => format!("{node} is already certified and already votes"),
+        (true, false) => format!("{node} is now certified, so it can issue certificates and sign policies"),
+        (false, true) => format!("{node} is now a voter\nTo undo: postroad control demote {node}"),
         // Over SSH, the authority file is on the operator's machine, so it does not need to be removed.
         (true, true) if client.target().is_some() => {
-            format!("{node} is certified and votes\nTo undo: postroad control demote {node}")
+            format!("{node} is now a certified voter\nTo undo: postroad control demote {node}")
         }
-        (true, true) => format!(
-            "{node} is certified and votes\n\
-             To undo: postroad control demote {node}\n\
-             Now remove the authority file from this host"
-        ),
+        (true, true) => {
+            format!(
+                "{node} is now a certified voter\n\
+                 To undo: postroad control demote {node}\n\
+                 Now remove the authority file from this host"
+            )
+        }
     };
     Ok(output)
 }
@@ -279,10 +285,10 @@ fn list(context: &Context) -> Result<Output, Failure> {
             member.lag_entries.map_or_else(|| "-".to_owned(), format::count),
         ]);
     }
-    let cause = view.cause.as_ref().map_or_else(String::new, |cause| format!(", since {cause}"));
+    let cause = view.cause.as_ref().map_or_else(String::new, |cause| format!(", because {cause}"));
     let leaderless = if view.leader.is_none() {
-        "There is no leader, so it is unknown which control nodes answer. Start those that are down; to find them, \
-         run on each: postroad status\n"
+        "There is no leader, so the state of the control nodes is unknown. Start any that are down. To find them, \
+         run this on each: postroad status\n"
     } else {
         ""
     };

@@ -64,8 +64,8 @@ impl Command {
         let key = public_key::read(&self.file)?;
         // Base64 has no hyphens, so this can only match the key type.
         if (self.install || self.revoke) && key.contains("-cert-") {
-            let message = format!("{} is a certificate, and sshd lists only keys", self.file.display());
-            return Err(Failure::usage(message).hint("Name the file of the public key itself"));
+            let message = format!("{} is a certificate, but authorized_keys needs a public key", self.file.display());
+            return Err(Failure::usage(message).hint("Pass the public key file instead"));
         }
         if self.revoke {
             return Ok(hosts::apply(context, &key, None)?.of_revoke());
@@ -85,7 +85,7 @@ impl Command {
 pub(super) async fn limit(stream: &mut UnixStream, key: &DeployKey) -> Result<(), Failure> {
     let address = endpoint::CONNECTION_LIMIT.with(key).call.address();
     let request = exchange::request(Method::POST, &address, Some(&json!(key)), "")?;
-    let unanswered = |why: &dyn Display| Failure::unreachable(format!("the node did not answer: {why}"));
+    let unanswered = |why: &dyn Display| Failure::unreachable(format!("the node did not respond: {why}"));
     // The node sends nothing after this response, so this cannot consume part of a later response.
     let response = match timeout(TIMEOUT, postroad_http::exchange(stream, request, ANSWER_BYTES_MAX)).await {
         Ok(Ok(response)) => response,
@@ -93,7 +93,7 @@ pub(super) async fn limit(stream: &mut UnixStream, key: &DeployKey) -> Result<()
         Err(elapsed) => return Err(unanswered(&elapsed)),
     };
     envelope::parse(response.status().as_u16(), response.body()).map(drop).map_err(|failure| {
-        Failure::refused("NODE_TOO_OLD", format!("the node does not take deploy keys: {}", failure.message))
+        Failure::refused("NODE_TOO_OLD", format!("the node does not support deploy keys: {}", failure.message))
             .hint("Upgrade the node")
     })
 }

@@ -68,7 +68,9 @@ impl Command {
             grids.extend(grid::explain(&read(&why)?));
             grids.push(grid::actors(&read(&actors)?));
         } else {
-            grids.push(Grid::default().line("For every check and figure: postroad diagnose --verbose", CellStyle::Dim));
+            grids.push(
+                Grid::default().line("To see all checks and measurements: postroad diagnose --verbose", CellStyle::Dim),
+            );
         }
         let data = json!({
             "overview": overview.data,
@@ -87,7 +89,7 @@ impl Command {
         let mut human = grid::text(&grids, context.style);
         if let Some(path) = &self.bundle {
             bundle::write(context, path, &data, (&fleet, &diagnosis), &warnings)?;
-            human = format!("{human}\n\nThe bundle is in {}", quoted_path(path));
+            human = format!("{human}\n\nWrote the bundle to {}", quoted_path(path));
         }
         Ok(Output::new(data, human).warn(warnings))
     }
@@ -113,7 +115,7 @@ fn findings(fleet: &Overview, diagnosis: &Diagnosis, notes: &[String]) -> Vec<Gr
     let count = |verdict| diagnosis.checks.iter().filter(|check| check.verdict == verdict).count() as u64;
     let unknown = match count(Verdict::Unknown) {
         0 => String::new(),
-        unknown => format!(", and {unknown} could not be made since a relay does not answer"),
+        unknown => format!(", and {unknown} could not run because a relay is not responding"),
     };
     let passed = format!("{} passed{unknown}.", plural(count(Verdict::Ok), "check"));
     let checks = Grid::new("Checks").lines(lines).line(passed, CellStyle::Plain);

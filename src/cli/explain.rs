@@ -82,8 +82,11 @@ fn known_names(context: &Context) -> Vec<String> {
 fn unknown_name(name: &str, known: &[String]) -> Failure {
     let near = closest_match(name, known.iter().map(String::as_str));
     let suggestion = near.map_or_else(String::new, |near| format!("; did you mean {near}?"));
-    Failure::refused("NAME_UNKNOWN", format!("this node knows no link, relay or workload {name:?}{suggestion}"))
-        .hint("See them: postroad link list, postroad relay list, postroad workload list")
+    Failure::refused(
+        "NAME_UNKNOWN",
+        format!("no link, relay or workload named {name:?} is known to this node{suggestion}"),
+    )
+    .hint("To list them: postroad link list, postroad relay list, postroad workload list")
 }
 
 /// An empty `link` or `relay` selects all links or all relays.
@@ -97,7 +100,7 @@ fn explain_circuits(context: &Context, link: &str, relay: &str) -> Result<Output
 pub(super) fn explain_workload(context: &Context, name: &str) -> Result<Output, Failure> {
     let mut output = context.send(endpoint::WORKLOAD_PLAN.request(name))?;
     let plan: WorkloadPlan = read(&output)?;
-    let mut lines = vec![context.style.heading(format!("What the leader {} plans for {name}", plan.leader))];
+    let mut lines = vec![context.style.heading(format!("Plan of the leader {} for {name}", plan.leader))];
     match &plan.concern {
         Some(concern) => lines.push(format!("  {concern}: {}", plan.reason)),
         None => lines.push(format!("  {}", plan.reason)),
@@ -117,9 +120,9 @@ fn add_troubles(context: &Context, name: &str, plan: Output) -> Output {
     if troubles.is_empty() {
         return plan;
     }
-    let heading = context.style.heading(format!("The status of {name}"));
+    let heading = context.style.heading(format!("Status of {name}"));
     let troubles = troubles.join("\n  ");
-    let human = format!("{}\n{heading}\n  {troubles}\n  See more: postroad workload show {name}", plan.human);
+    let human = format!("{}\n{heading}\n  {troubles}\n  For details: postroad workload show {name}", plan.human);
     Output { human, ..plan }
 }
 

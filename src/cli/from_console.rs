@@ -18,8 +18,11 @@ pub(super) fn is_run_by_console() -> bool {
 /// Reads the introduction that the console sends on stdin.
 pub(super) fn begin() -> Result<(), Failure> {
     let failed = |error: io::Error| {
-        Failure::failed("NO_RUNTIME", format!("{VARIABLE} is set, but no console runs this command: {error}"))
-            .hint(format!("Unset {VARIABLE}"))
+        Failure::failed(
+            "NO_RUNTIME",
+            format!("{VARIABLE} is set, but this command was not started by a console: {error}"),
+        )
+        .hint(format!("Unset {VARIABLE}"))
     };
     // Without this signal, a command that follows an idle log would never notice that the console has exited.
     set_parent_process_death_signal(Some(Signal::TERM)).map_err(|error| failed(error.into()))?;

@@ -96,7 +96,7 @@ fn paint(state: ServerState, style: Style) -> String {
 /// Renders a summary, a table of all servers, and the reasons why any are unhealthy.
 fn overview(page: &Mesh, style: Style) -> String {
     if page.servers.is_empty() {
-        return "there is no server yet; add one: postroad health server add NAME --address HOST:PORT".to_owned();
+        return "no servers yet. To add one: postroad health server add NAME --address HOST:PORT".to_owned();
     }
     let mut table = Table::new(["server", "address", "state", "since", "not reached by", ">usually", "routes"]);
     for server in &page.servers {
@@ -123,17 +123,17 @@ fn overview(page: &Mesh, style: Style) -> String {
     let slow: Vec<&ServerHealth> = page.servers.iter().filter(|server| is_slow(server)).collect();
     if !slow.is_empty() {
         let names = some(slow.iter().map(|server| &server.name));
-        lines.push(format!("Much slower than usual, which can mean packet loss: {names}"));
+        lines.push(format!("Much slower than usual, possibly because of packet loss: {names}"));
     }
     if let Some(first) = bad.first().or(slow.first()) {
-        lines.push(format!("What each node has found: postroad health explain {}", first.name));
+        lines.push(format!("To see each node's probe results: postroad health explain {}", first.name));
     }
     lines.join("\n")
 }
 
 /// Renders the ingress host names and their addresses, shown below the servers. Empty if no name has an address.
 fn ingress_names(page: &Mesh, style: Style) -> String {
-    let mut table = Table::new(["name of the ingress", "addresses", "left out", "command"]);
+    let mut table = Table::new(["ingress name", "addresses", "excluded", "command"]);
     for name in page.names.iter().filter(|name| !name.addresses.is_empty()) {
         let addresses: Vec<String> = name.addresses.iter().map(ToString::to_string).collect();
         let left_out = if name.left_out.is_empty() { "-".to_owned() } else { some(name.left_out.keys()) };
@@ -176,9 +176,9 @@ fn summary(page: &Mesh, style: Style) -> String {
     };
     format!(
         "{text}\n\
-         {who} be found unreachable: that takes {quorum} independent probers, and there are at most {most}. Nodes \
-         that share a host, power or network with the server or each other count once: see [domain] in their \
-         configuration"
+         {who} be declared unreachable, because that requires {quorum} independent probers and there are at most \
+         {most}. Nodes count only once if they share a host, power supply or network with the server or with each \
+         other. See [domain] in their configuration"
     )
 }
 
@@ -211,7 +211,7 @@ fn usual_ms(server: &ServerHealth) -> Option<u32> {
 /// Renders recent verdict changes with their evidence, newest first (MH-25).
 fn events(page: &Mesh, style: Style) -> String {
     if page.events.is_empty() {
-        return "no server was taken out of its routes yet".to_owned();
+        return "no server has been removed from its routes yet".to_owned();
     }
     let line = |event: &VerdictEvent| {
         let state = event.verdict.map_or_else(|| style.good("back"), |verdict| style.bad(verdict.as_str()));
@@ -302,7 +302,7 @@ b       b:443    unreachable  4 min ago  2 of 3            10 ms  web
 a       a:443    ok           -          0 of 3            10 ms  web
 
 b is unreachable: 2 of 3 probers fail now (n0, n1): connect: connection refused
-What each node has found: postroad health explain b";
+To see each node's probe results: postroad health explain b";
         assert_eq!(overview(&page, Style::default()), expected);
     }
 
@@ -313,7 +313,9 @@ What each node has found: postroad health explain b";
         server.probers.get_mut("n1").unwrap().took_ms = Some(1_012);
         let text = overview(&page(vec![server.clone()]), Style::default());
         assert!(
-            text.contains("Much slower than usual, which can mean packet loss: a\nWhat each node has found"),
+            text.contains(
+                "Much slower than usual, possibly because of packet loss: a\nTo see each node's probe results"
+            ),
             "{text}"
         );
         let text = explain::text(&page(Vec::new()), &server, Style::default());
@@ -328,9 +330,12 @@ What each node has found: postroad health explain b";
         };
         let text = |servers| overview(&page(servers), Style::default());
         let none = text(vec![with("a", 0), with("b", 1)]);
-        assert!(none.contains("No server can be found unreachable: that takes 2 independent probers"), "{none}");
+        assert!(
+            none.contains("No server can be declared unreachable, because that requires 2 independent probers"),
+            "{none}"
+        );
         assert!(none.contains("there are at most 1."), "{none}");
-        assert!(text(vec![with("a", 1), with("b", 2)]).contains("\na cannot be found unreachable"));
+        assert!(text(vec![with("a", 1), with("b", 2)]).contains("\na cannot be declared unreachable"));
         assert!(!text(vec![with("b", 2)]).contains("unreachable"));
     }
 
@@ -350,9 +355,9 @@ b (b:443): unreachable for 4 min
   now     1 of 2 probers fails now (n2): connect: connection refused
   cause   2 of 3 do not reach it
   ends    once probers reach it 2 times in a row
-  node    b: no data, the agent does not answer
+  node    b: no data, because the agent is not responding
   host    load 340 %, 100 B of 900 B memory free [stale: 4 min old]
-  routes  web: clients are given other servers there meanwhile
+  routes  web: clients are sent to other servers for now
 
 Not reached by 1 of 2, over tls:
 from  zone  finds              failing for   took  usually  last error

@@ -61,7 +61,7 @@ impl Command {
         let config = context.load_config()?.config;
         let name = name_or_host(self.name.as_ref(), &config)?;
         let advertised = self.advertise.clone().or_else(|| config.relay.advertised.clone()).ok_or_else(|| {
-            Failure::usage("the first node is a control node, so other nodes need its address")
+            Failure::usage("the first node needs an advertised address, because it is a control node")
                 .hint("Add --advertise HOST:9443")
         })?;
         boot::check_advertised(&config, &advertised)?;
@@ -81,7 +81,7 @@ impl Command {
             let authority = self.authority.display();
             let data = quoted_path(&config.node.data);
             Failure::failed("AUTHORITY_UNWRITTEN", format!("could not write the authority to {authority}: {error}"))
-                .hint(format!("The cluster is useless without it: remove {data}, and create the cluster again"))
+                .hint(format!("The cluster is unusable without it. Delete {data} and create the cluster again"))
         })?;
         Ok(self.output(context, &config, &created, &name))
     }
@@ -94,14 +94,18 @@ impl Command {
         let start = advice.start_steps();
         let postroad = advice.postroad();
         let human = format!(
-            "created the cluster {cluster}; this node is {name} ({node}), its first control node and relay\n\
-             \n  authority    {authority}, encrypted with the passphrase. Move it to a safe place off this host.\n\
-             \x20              You need it to add control nodes and to restore a backup.\n\
-             \x20              Whoever has file and passphrase controls the cluster.\n\
-             \x20 fingerprint  {fingerprint}\n\
-             \nNext:\n{start}\n  {postroad} token create --role control\n\
+            "created cluster {cluster}; this node is {name} ({node}), its first control node and relay\n\n\
+             \x20 authority    {authority}, encrypted with the passphrase. Move it to a safe place off this host.\n\
+             \x20              It is the cluster's root CA. You need it to add control nodes and to restore a \
+             backup.\n\
+             \x20              Anyone with the file and its passphrase controls the cluster.\n\
+             \x20 fingerprint  {fingerprint}\n\n\
+             Next:\n\
+             {start}\n\
+             \x20 {postroad} token create --role control\n\
              \x20     invites a second control node; with three, the cluster survives the loss of one\n\
-             \x20 {postroad} status\n      says whether the cluster is healthy",
+             \x20 {postroad} status\n\
+             \x20     shows whether the cluster is healthy",
             node = created.node,
         );
         let data = json!({
@@ -132,7 +136,7 @@ pub(super) fn create(path: &Path, flag: &str) -> Result<File, Failure> {
             return Failure::refused("AUTHORITY_EXISTS", format!("{shown} already exists and was not overwritten"))
                 .hint(format!("Choose another file with {flag}"));
         }
-        Failure::failed("AUTHORITY_UNWRITTEN", format!("could not create the authority's file {shown}: {error}"))
+        Failure::failed("AUTHORITY_UNWRITTEN", format!("could not create the authority file {shown}: {error}"))
     })
 }
 

@@ -78,7 +78,7 @@ impl Command {
             seeds: self.seeds.clone(),
             fingerprint: input::fingerprint_digits(&self.fingerprint).parse::<Fingerprint>().map_err(|error| {
                 Failure::usage(format!("--fingerprint is invalid: {error}"))
-                    .hint("It is printed with the token: postroad token create")
+                    .hint("The fingerprint is printed together with the token: postroad token create")
             })?,
             secret: self.secret()?,
             name,
@@ -93,7 +93,9 @@ impl Command {
             let (kept, _) = context.block_on(async { self.enrol(&config, invitation, &Handle::current()).await })?;
             tracing::info!(cluster = %kept.cluster, node = %kept.name, id = %kept.node, "joined");
             if let Some(start) = advice.start_service() {
-                tracing::info!("the node runs in the foreground. For a service, press Ctrl-C and run: {start}");
+                tracing::info!(
+                    "the node is running in the foreground. To run it as a service, press Ctrl-C and run: {start}"
+                );
             }
             let advertised = self.advertise.iter().map(|address| (ADVERTISED_VARIABLE.to_owned(), address.clone()));
             let awaited = kept
@@ -117,7 +119,7 @@ impl Command {
         };
         JoinSecret::parse(input::trim_pasted(&text)).map_err(|error| {
             Failure::new(Kind::Usage, error.code(), error.to_string())
-                .hint("Copy the whole token, or create another: postroad token create --role node")
+                .hint("Copy the complete token, or create a new one: postroad token create --role node")
         })
     }
 

@@ -34,12 +34,15 @@ impl Command {
         if self.forget {
             return forget(context);
         }
-        confirm(self.yes, "this node leaves its cluster permanently, its certificate is revoked and it stops")?;
+        confirm(
+            self.yes,
+            "this node will leave its cluster permanently and stop, and its certificate will be revoked",
+        )?;
         let mut output = context.send(endpoint::LEAVE.request()).map_err(advise_last_node)?;
         let node = &output.data["node"];
         let cluster = &output.data["cluster"];
         output.human = format!(
-            "{} has left {} and stops; to return, it must join again from an empty data directory",
+            "{} left {} and is stopping. To rejoin, it must start from an empty data directory",
             node.as_str().unwrap_or_default(),
             cluster.as_str().unwrap_or_default()
         );
@@ -51,7 +54,7 @@ fn advise_last_node(failure: Failure) -> Failure {
     if failure.code != code::LAST_CONTROL.as_str() && failure.code != code::CONTROL_LAST_VOTER.as_str() {
         return failure;
     }
-    let advice = "To end the whole cluster: postroad uninstall CLUSTER";
+    let advice = "To uninstall the entire cluster: postroad uninstall CLUSTER";
     let hint = failure.hint.as_ref().map_or_else(|| advice.to_owned(), |hint| format!("{hint}. {advice}"));
     failure.hint(hint)
 }
@@ -66,8 +69,11 @@ fn forget(context: &Context) -> Result<Output, Failure> {
     })?;
     let data = config.node.data.display();
     let has_projects = config.node.data.join("mounts").exists() || config.node.data.join("exported").exists();
-    let rest =
-        if has_projects { ", but has files of your projects in mounts/ or exported/" } else { " and can be removed" };
+    let rest = if has_projects {
+        ", but still contains your projects' files in mounts/ or exported/"
+    } else {
+        " and can be deleted"
+    };
     let human = format!("{data} no longer belongs to a node{rest}");
     Ok(Output::new(json!({ "data": config.node.data }), human).warn(warning))
 }

@@ -148,7 +148,7 @@ fn add(context: &Context, name: &Name, given: &Given) -> Result<Output, Failure>
     let listeners: Vec<String> = options.from.iter().map(|end| format!("{} on {}", end.address, end.node)).collect();
     let from = options.clone().into_change().from;
     let has_urls = from.values().any(|address| Ingress::is_http(address));
-    let next_step = if has_urls { "See whether it is online: postroad address list\n" } else { "" };
+    let next_step = if has_urls { "To check whether it is online: postroad address list\n" } else { "" };
     let human = format!(
         "link {name}: connections to {} are forwarded to {} on {}\n{next_step}To undo: postroad link remove {name}",
         listeners.join(", "),
@@ -197,11 +197,11 @@ fn list(context: &Context) -> Result<Output, Failure> {
     }
     output.human = if table.is_empty() && !output.warnings.is_empty() {
         // The warning explains why the cluster may have links that this node does not know.
-        "this node knows of no link".to_owned()
+        "no links are known to this node".to_owned()
     } else if table.is_empty() {
-        "there is no link yet; add one: postroad link add NAME --from NODE=ADDRESS:PORT --to NODE=HOST:PORT".to_owned()
+        "no links yet. To add one: postroad link add NAME --from NODE=ADDRESS:PORT --to NODE=HOST:PORT".to_owned()
     } else {
-        table.render(context.style) + "See whether they work: postroad status"
+        table.render(context.style) + "To check whether they work: postroad status"
     };
     Ok(output)
 }
@@ -210,7 +210,7 @@ fn show(context: &Context, name: &str) -> Result<Output, Failure> {
     let (link, output) = context.call(endpoint::LINK_SHOW.request(segment(name)?))?;
     let made = match link.made {
         Some(made) => format::relative_time(made, now()),
-        None => "not known on this node".to_owned(),
+        None => "unknown on this node".to_owned(),
     };
     let heading = context.style.heading(&link.name);
     let mut lines = vec![format!("{heading} ({}, generation {})", link.id, link.generation)];
@@ -225,7 +225,7 @@ fn show(context: &Context, name: &str) -> Result<Output, Failure> {
     }
     lines.push(format!("  made   {made}"));
     lines.append(&mut sentences);
-    lines.push("For its flows and relays: postroad status --verbose, on its nodes".to_owned());
+    lines.push("To see its flows and relays, run this on one of its nodes: postroad status --verbose".to_owned());
     Ok(Output { human: lines.join("\n"), ..output })
 }
 
@@ -234,7 +234,7 @@ fn retarget(context: &Context, name: &str, to: &str) -> Result<Output, Failure> 
     let LinkRetargetResult { link, before, changed } = read(&output)?;
     output.human = if changed {
         format!(
-            "link {} now connects to {to} on {}; connections to {before} are closed\n\
+            "link {} now connects to {to} on {}; connections to {before} were closed\n\
              To undo: postroad link retarget {} --to {}",
             link.name,
             link.to.node,
@@ -242,7 +242,7 @@ fn retarget(context: &Context, name: &str, to: &str) -> Result<Output, Failure> 
             quoted(&before)
         )
     } else {
-        format!("the target of link {} was {to} already", link.name)
+        format!("the target of link {} is already {to}", link.name)
     };
     Ok(output)
 }
@@ -251,6 +251,6 @@ fn remove(context: &Context, name: &str) -> Result<Output, Failure> {
     let output = context.change(Wanted::NoLink(name))?;
     let link: Link = read(&output)?;
     let again = link::command_line(&link);
-    let human = format!("link {} is removed and its open flows are closed\nTo add it again: {again}", link.name);
+    let human = format!("removed link {} and closed its connections\nTo add it again: {again}", link.name);
     Ok(Output { human, ..output })
 }

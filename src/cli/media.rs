@@ -142,9 +142,9 @@ fn history(context: &Context) -> Result<Output, Failure> {
     let (status, _) = status(context)?;
     if is_own_status(&status) {
         return Err(Failure::unreachable(
-            "no leader answers, and only the leader knows which balancer has which version",
+            "cannot show which version each balancer has, because the leader is not responding",
         )
-        .hint("See this node's own balancer: postroad media status"));
+        .hint("To see this node's own balancer: postroad media status"));
     }
     let human = grid::media::history(&status).text(context.style);
     Ok(Output::new(json!({ "now": status.now, "versions": status.versions }), human))
@@ -156,7 +156,7 @@ fn compare(context: &Context, from: Version, to: Option<Version>) -> Result<Outp
     let changes = diff::changes(&before, &after);
     let to = after.version;
     let human = if changes.is_empty() {
-        format!("{from} and {to} have the same content")
+        format!("{from} and {to} are identical")
     } else {
         format!("From {from} to {to}:\n  {}", changes.join("\n  "))
     };

@@ -147,10 +147,12 @@ impl Command {
             Some(Verb::Remove { name, yes, force: false }) => {
                 confirm(
                     *yes,
-                    &format!("{name} is removed from the cluster permanently and its certificates are revoked"),
+                    &format!(
+                        "{name} will be permanently removed from the cluster, and its certificates will be revoked"
+                    ),
                 )?;
                 let mut output = context.send(endpoint::NODE_REMOVE.request(segment(name)?))?;
-                output.human = format!("{name} is removed; to return, it must join again from an empty data directory");
+                output.human = format!("removed {name}. To rejoin, it must start from an empty data directory");
                 Ok(output.warn(super::contexts::forget_removed_node(context, name)))
             }
         }
@@ -160,20 +162,20 @@ impl Command {
 fn reset_time(context: &Context) -> Result<Output, Failure> {
     let (types::TimeReset { ahead_ms, cluster }, mut output) = context.call(endpoint::TIME_RESET.request())?;
     let ahead = format::duration(Duration::from_millis(ahead_ms));
-    output.human = format!("this node follows its host's clock again; its time went back by {ahead}");
+    output.human = format!("this node follows the host's clock again; its time was set back by {ahead}");
     if cluster {
-        output.human += ", and so did the cluster's time";
+        output.human += ", and so was the cluster's time";
     }
     Ok(output)
 }
 
 fn raise_level(context: &Context, yes: bool) -> Result<Output, Failure> {
-    confirm(yes, "no node can go back to an earlier release once the format level has risen")?;
+    confirm(yes, "after the format level is raised, no node can be rolled back to an earlier release")?;
     let (types::LevelRaised { before, level }, mut output) = context.call(endpoint::LEVEL_RAISE.request())?;
     output.human = if level == before {
-        format!("the cluster is at format level {level} already, the highest of this release")
+        format!("the cluster is already at format level {level}, the highest that this release supports")
     } else {
-        format!("the cluster is at format level {level}; every node needs {}", level.releases())
+        format!("the cluster is now at format level {level}; every node needs {}", level.releases())
     };
     Ok(output)
 }
@@ -206,7 +208,8 @@ fn next_level(nodes: &[types::Node], level: Level, upgrade: &UpgradeState) -> Op
         let names = some(below.iter().map(|node| &node.name));
         let releases = level.releases();
         return Some(format!(
-            "The cluster is at format level {level}. Changes take no effect on {names}: install {releases} there"
+            "Changes have no effect on {names}, because the cluster is at format level {level}. Install {releases} \
+             there"
         ));
     }
     if !supports_next_level(nodes, level) {
@@ -216,17 +219,21 @@ fn next_level(nodes: &[types::Node], level: Level, upgrade: &UpgradeState) -> Op
     let behind: Vec<&str> =
         others.iter().filter(|node| node.level <= Some(level)).map(|node| node.name.as_str()).collect();
     let waits = if !behind.is_empty() {
-        format!("The next level waits for {}", some(behind))
+        format!("The level cannot be raised until these nodes support the next one: {}", some(behind))
     } else if !unreachable.is_empty() {
         let names: Vec<&str> = unreachable.iter().map(|node| node.name.as_str()).collect();
         let hint = replacement_hint(upgrade.cluster.as_deref().unwrap_or("CLUSTER"), &names);
         format!("The level does not rise automatically while a node is unreachable.\n{hint}")
     } else if upgrade.awaits_confirmation {
-        "The level stays until you confirm the update: postroad update confirm".to_owned()
+        "To raise the level, confirm the update: postroad update confirm".to_owned()
     } else {
-        "The level rises a day after the last upgrade. To raise it now: postroad node raise-level".to_owned()
+        "The level rises automatically one day after the last upgrade. To raise it now: postroad node raise-level"
+            .to_owned()
     };
-    Some(format!("The cluster is at format level {level}, so any node can go back to {}. {waits}", level.releases()))
+    Some(format!(
+        "The cluster is at format level {level}, so any node can be rolled back to {}. {waits}",
+        level.releases()
+    ))
 }
 
 /// Whether any node supports a higher level than the cluster's.
@@ -296,11 +303,11 @@ fn show(context: &Context, name: &str) -> Result<Output, Failure> {
         context.style.heading(&node.name),
         node.id,
         match node.heard_ms {
-            Some(ms) => format!("{}, heard {}", state(&node), heard(ms)),
+            Some(ms) => format!("{}, last seen {}", state(&node), heard(ms)),
             None => state(&node).to_owned(),
         },
         roles(&node),
-        node.advertised.as_deref().unwrap_or("none; it only makes outgoing connections"),
+        node.advertised.as_deref().unwrap_or("none (outgoing connections only)"),
         describe_domain(&node.domain),
         format::relative_time(node.joined, now()),
         or_dash(node.release.as_ref()),
@@ -344,8 +351,8 @@ mod tests {
             serde_json::from_value(node).unwrap()
         };
         for (levels, level, expected) in [
-            ([2, 1], 2, Some("Changes take no effect on web:")),
-            ([2, 1], 1, Some("The next level waits for web")),
+            ([2, 1], 2, Some("Changes have no effect on web,")),
+            ([2, 1], 1, Some("support the next one: web")),
             ([2, 2], 1, Some("postroad node raise-level")),
             ([2, 2], 2, None),
         ] {

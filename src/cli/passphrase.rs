@@ -13,7 +13,7 @@ use rustix::termios::{LocalModes, OptionalActions, tcgetattr, tcsetattr};
 /// The maximum length of a passphrase. A longer file was probably passed by mistake.
 const BYTES_MAX: usize = 1_024;
 
-const PROMPT: &str = "Passphrase of the authority: ";
+const PROMPT: &str = "Authority passphrase: ";
 
 /// Reads a new passphrase. On a terminal it prompts twice, because a typo might go unnoticed for years.
 ///
@@ -30,7 +30,7 @@ pub(super) fn choose_for(prompt: &str, file: Option<&Path>) -> Result<String, Fa
         return Err(empty());
     }
     if file.is_none() && ask("Repeat the passphrase: ")? != passphrase {
-        return Err(Failure::refused("PASSPHRASE_DIFFERS", "the two passphrases differ, and nothing was changed"));
+        return Err(Failure::refused("PASSPHRASE_DIFFERS", "the passphrases do not match; nothing was changed"));
     }
     Ok(passphrase)
 }
@@ -64,8 +64,8 @@ fn open_authority(sealed: &[u8], file: Option<&Path>) -> Result<Authority, Failu
 }
 
 fn empty() -> Failure {
-    Failure::refused("PASSPHRASE_EMPTY", "the passphrase is empty, and nothing was changed")
-        .hint("The passphrase protects the whole cluster; use several random words")
+    Failure::refused("PASSPHRASE_EMPTY", "the passphrase is empty; nothing was changed")
+        .hint("The passphrase protects the entire cluster. Use several random words")
 }
 
 /// Reads an existing passphrase from `file`, or from the terminal.
@@ -75,7 +75,7 @@ pub(super) fn read_for(prompt: &str, file: Option<&Path>) -> Result<String, Fail
         Failure::failed("PASSPHRASE_UNREADABLE", format!("could not read passphrase file {}: {what}", path.display()))
     };
     match input::read_secret(path) {
-        Ok(text) if text.len() > BYTES_MAX => Err(unreadable(format!("it has more than {BYTES_MAX} bytes, the limit"))),
+        Ok(text) if text.len() > BYTES_MAX => Err(unreadable(format!("it exceeds the limit of {BYTES_MAX} bytes"))),
         read => read.map_err(|error| unreadable(error.to_string())),
     }
 }
@@ -86,10 +86,11 @@ pub(super) fn is_interactive() -> bool {
 }
 
 fn ask(prompt: &str) -> Result<String, Failure> {
-    let failed = |error: io::Error| Failure::failed("NO_TERMINAL", format!("could not ask on the terminal: {error}"));
+    let failed =
+        |error: io::Error| Failure::failed("NO_TERMINAL", format!("could not prompt on the terminal: {error}"));
     if !is_interactive() {
-        return Err(Failure::usage("there is no terminal on which to ask for the passphrase").hint(
-            "Give it with --passphrase-file FILE; in a restore, the authority's with --authority-passphrase-file",
+        return Err(Failure::usage("cannot prompt for the passphrase without a terminal").hint(
+            "Use --passphrase-file FILE. For the authority's passphrase in a restore, use --authority-passphrase-file",
         ));
     }
     let terminal = io::stdin();

@@ -153,8 +153,8 @@ pub(super) fn run(
     }
     if reach == Here {
         if context.global.node.as_deref().is_some_and(route::is_name) && context.is_remote()? {
-            let message = format!("postroad {command} runs on this machine with these arguments, and on no node");
-            return Err(Failure::usage(message).hint("Leave --node out"));
+            let message = format!("with these arguments, postroad {command} runs on this machine and not on a node");
+            return Err(Failure::usage(message).hint("Omit --node"));
         }
         return here(&context);
     }
@@ -191,8 +191,12 @@ fn not_named(command: &str, hosts: &Hosts, flags: &hints::Flags, line: &[OsStrin
     let words: Vec<String> = on_host::own_words(line).iter().map(quoted).collect();
     // Do not echo a join token.
     let rest = if command == "join" { "join ...".to_owned() } else { words.join(" ") };
-    Failure::new(Kind::Usage, "HOST_NOT_NAMED", format!("postroad {command} concerns one host, and none is named"))
-        .hint(format!("Name one of {}: postroad{} --node NODE {rest}", some(hosts.names()), flags.context()))
+    Failure::new(
+        Kind::Usage,
+        "HOST_NOT_NAMED",
+        format!("postroad {command} applies to a single host, but none was specified"),
+    )
+    .hint(format!("Choose one of {}: postroad{} --node NODE {rest}", some(hosts.names()), flags.context()))
 }
 
 fn host_only(command: &str, hosts: &Hosts) -> Failure {
@@ -200,10 +204,10 @@ fn host_only(command: &str, hosts: &Hosts) -> Failure {
     let step = match command {
         "init" => "To create a cluster on other hosts: postroad setup CLUSTER TARGET".to_owned(),
         "node" => format!("To start a host's node: ssh {target} sudo systemctl start postroad"),
-        "join" => "Leave --run out, or add the host: postroad node add TARGET".to_owned(),
+        "join" => "Omit --run, or add the host: postroad node add TARGET".to_owned(),
         _ => format!("Copy its files to the host, log in with ssh {target}, and run it there"),
     };
-    let message = format!("postroad {command} acts on the machine where it runs, but a context leads to other hosts");
+    let message = format!("postroad {command} only works on the local machine, but the context points to other hosts");
     Failure::new(Kind::Usage, "HOST_ONLY", message)
         .hint(format!("{step}. If you mean this machine, add --context localhost"))
 }

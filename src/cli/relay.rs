@@ -152,10 +152,10 @@ fn rebalance(context: &Context, dry_run: bool) -> Result<Output, Failure> {
     let (page, mut output) = context.call(endpoint::REBALANCE.with(&types::Rebalance { dry_run }))?;
     let retried = match some(&page.retried) {
         nodes if nodes.is_empty() => nodes,
-        nodes => format!("Failed automatic moves are being retried on {nodes}.\n"),
+        nodes => format!("Retrying failed automatic moves on {nodes}.\n"),
     };
     if page.moves.is_empty() {
-        output.human = format!("{retried}Nothing to move: flows are spread as well as circuits allow.");
+        output.human = format!("{retried}Nothing to move: flows are already as evenly spread as their circuits allow.");
         return Ok(output);
     }
     let mut table = Table::new(["circuit", ">flows", "from", "to", "", "why"]);
@@ -180,7 +180,7 @@ fn rebalance(context: &Context, dry_run: bool) -> Result<Output, Failure> {
     let what = if dry_run {
         "Nothing was moved. To move these circuits: postroad relay rebalance"
     } else {
-        "See the result: postroad explain"
+        "To see the result: postroad explain"
     };
     output.human = format!("{}{retried}{what}", table.render(context.style));
     Ok(output)
@@ -197,10 +197,11 @@ fn add(context: &Context, name: &Name, advertise: &str, valid_for: Duration) -> 
     };
     let (mut output, token) = token::relay_add(context, &wanted)?;
     output.human = format!(
-        "run this on the host of {name}, before the token expires {}:\n\n\
+        "run this on the host of {name}. The token expires {}:\n\n\
          {}\n\n\
-         That command joins the host, and then runs its node in the foreground.\n\
-         Open {advertise} for UDP and TCP. The relay is used once other nodes reach it: postroad relay show {name}\n\
+         The command joins the host to the cluster and then runs its node in the foreground.\n\
+         Open {advertise} for UDP and TCP. The relay is used once other nodes can reach it: postroad relay show \
+         {name}\n\
          To undo: postroad token revoke {}",
         format::relative_time(token.expires, now()),
         token.command,
@@ -217,7 +218,7 @@ fn list(context: &Context) -> Result<Output, Failure> {
 
 fn describe_all(relays: &Relays, style: Style) -> String {
     let Relays { ready, independent, off_control, .. } = relays;
-    let summary = format!("{ready} ready, {independent} of them independent, {off_control} off the control nodes");
+    let summary = format!("{ready} ready, {independent} of them independent, {off_control} not on control nodes");
     grid::overview::relays(relays, &[])
         .column("address", |relay| &relay.address)
         .column("on control", |relay| if relay.local { "yes" } else { "no" })
@@ -231,7 +232,7 @@ fn describe_all(relays: &Relays, style: Style) -> String {
 fn show(context: &Context, name: &str) -> Result<Output, Failure> {
     let (types::RelayDetails { relay, shares, session, carries }, mut output) =
         context.call(endpoint::RELAY_SHOW.request(segment(name)?))?;
-    let place = if relay.local { "on a control node" } else { "off the control nodes" };
+    let place = if relay.local { "on a control node" } else { "not on a control node" };
     let reason =
         postroad_admin::model::explain::current_reason(&relay).map_or_else(String::new, |reason| format!(", {reason}"));
     let mut lines = vec![
@@ -244,11 +245,11 @@ fn show(context: &Context, name: &str) -> Result<Output, Failure> {
         lines.push(format!("  offers   {}", capabilities.join(", ")));
     }
     if relay.protected {
-        lines.push("  mode     protected: it only carries and votes".to_owned());
+        lines.push("  mode     protected: it only relays traffic and votes".to_owned());
     }
     if let Some(after) = relay.removable_after {
         let when = format::relative_time(after, now());
-        lines.push(format!("  offline  it can be removed once its last policy has ended, {when}"));
+        lines.push(format!("  offline  it can be removed when its last policy lease expires, {when}"));
     }
     if let Some(drain) = &relay.drain {
         lines.push(drain::describe(drain, now()));
@@ -275,9 +276,9 @@ fn show(context: &Context, name: &str) -> Result<Output, Failure> {
         let how = match (session.up, session.round_trip_us) {
             (true, Some(us)) => format!("up, {}", milliseconds(us)),
             (true, None) => "up".to_owned(),
-            (false, _) => format!("{}: {}", session.phase, session.last_error.as_deref().unwrap_or("being dialled")),
+            (false, _) => format!("{}: {}", session.phase, session.last_error.as_deref().unwrap_or("connecting")),
         };
-        lines.push(format!("  session  of this node: {how}"));
+        lines.push(format!("  session  from this node: {how}"));
     }
     output.human = lines.join("\n");
     Ok(output)
@@ -311,7 +312,7 @@ mod tests {
         let text = describe_all(&relays, Style::default());
         let expected = "relay  state  address        on control  reached by  flows  domain\n\
                         fra-1  ready  10.0.0.2:7400  no              1 of 2      -  ";
-        assert!(text.starts_with(expected) && text.ends_with("0 off the control nodes"), "{text}");
-        assert!(describe_all(&Relays::default(), Style::default()).starts_with("There is no relay yet."));
+        assert!(text.starts_with(expected) && text.ends_with("0 not on control nodes"), "{text}");
+        assert!(describe_all(&Relays::default(), Style::default()).starts_with("No relays yet."));
     }
 }

@@ -98,7 +98,7 @@ impl Command {
         let config = context.load_config()?.config;
         let name = name_or_host(self.name.as_ref(), &config)?;
         let advertised = self.advertise.clone().or_else(|| config.relay.advertised.clone()).ok_or_else(|| {
-            Failure::usage("this host becomes a control node, so other nodes need its address")
+            Failure::usage("this host needs an advertised address, because it will become a control node")
                 .hint("Add --advertise HOST:9443")
         })?;
         boot::check_advertised(&config, &advertised)?;
@@ -135,7 +135,10 @@ impl Command {
         };
         let mut output = contents;
         let start = advice.start_steps();
-        let _ = write!(output.human, "\nrestored it; {name} is its only control node now\n\nNext:\n{start}\n{next}");
+        let _ = write!(
+            output.human,
+            "\nrestored the cluster; {name} is now its only control node\n\nNext:\n{start}\n{next}"
+        );
         output.data["node"] = json!(name);
         output.data["fingerprint"] = json!(state.authorities.first().map(|der| Fingerprint::of(der).to_string()));
         Ok(output)
@@ -145,13 +148,13 @@ impl Command {
         let lost = backup.state.issuers.keys().filter_map(|node| Some(backup.state.nodes.get(node)?.name.as_str()));
         let lost = lost.collect::<Vec<_>>().join(", ");
         let age = format::relative_time(document.time, now());
-        let hosts = if self.new_authority.is_some() { "; every other host has to be re-enrolled" } else { "" };
-        format!("the cluster goes back to its state of {age}, and {lost} can never return{hosts}")
+        let hosts = if self.new_authority.is_some() { "; every other host must be re-enrolled" } else { "" };
+        format!("the cluster will revert to its state from {age}, and {lost} can never rejoin{hosts}")
     }
 
     /// Creates a new authority, and saves it before any cluster depends on it.
     fn create_authority(&self, path: &Path, cluster: &Name) -> Result<Authority, Failure> {
-        let prompt = "Passphrase of the new authority: ";
+        let prompt = "New authority passphrase: ";
         let passphrase = passphrase::choose_for(prompt, self.authority_passphrase_file.as_deref())?;
         let authority = Authority::create(cluster, &SystemEntropy, now())
             .map_err(|error| Failure::failed(error.code(), error.to_string()))?;
@@ -171,7 +174,7 @@ fn describe(document: &BackupDocument, backup: &Backup) -> Output {
         [state.nodes.len(), state.links.len(), state.workloads.workloads.len(), state.workloads.secrets.0.len()]
             .map(|count| count as u64);
     let human = format!(
-        "the backup of {} was taken {} on {}, and has {}, {}, {} and {}",
+        "the backup of {} was taken {} on {}, and contains {}, {}, {} and {}",
         document.cluster,
         format::relative_time(document.time, now()),
         document.node,
@@ -197,10 +200,11 @@ fn checked(mut output: Output, backup: &Backup, has_authority: bool) -> Output {
     let controls = backup.state.issuers.keys().filter_map(|node| backup.state.nodes.get(node));
     let controls = controls
         .map(|control| format!("{} at {}", control.name, control.advertised.as_deref().unwrap_or("no address")));
-    let authority = if has_authority { "the authority fits it" } else { "no authority was checked (--authority FILE)" };
+    let authority =
+        if has_authority { "the authority matches it" } else { "the authority was not checked (use --authority FILE)" };
     let _ = write!(
         output.human,
-        "\nits control nodes: {}\nThe file is intact, and {authority}.",
+        "\ncontrol nodes: {}\nThe file is intact, and {authority}.",
         controls.collect::<Vec<_>>().join(", ")
     );
     output
@@ -211,16 +215,16 @@ fn how_nodes_follow(state: &ClusterState, advice: &Advice) -> String {
     let more_controls = advice.more_controls();
     let address = quoted(state.controls().into_values().next().unwrap_or_default());
     let without_relay = if state.relays().values().all(|relay| relay.local) {
-        "No relay is left that could tell the nodes a new address. Unless a lost control node had this one"
+        "No relay is left to tell the nodes about a new address. Unless a lost control node had the same address"
     } else {
-        "Relays tell the nodes a new address. If no relay is left"
+        "The relays tell the nodes about the new address. If no relay is left"
     };
     format!(
-        "  {postroad} control restore-report\n      \
-         says what was changed after the backup, as soon as the other nodes have connected\n\
+        "  {postroad} control restore-report\n\
+         \x20     shows what changed after the backup, once the other nodes have connected\n\
          {more_controls}\n\n\
          Remove the authority file from this host.\n\n\
-         {without_relay}, run on each node: postroad control connect {address}"
+         {without_relay}, run this on each node: postroad control connect {address}"
     )
 }
 
@@ -244,13 +248,16 @@ pub(super) fn report(context: &Context, accept: bool) -> Result<Output, Failure>
 
 fn describe_report(report: &RestoreReport) -> String {
     let mut text = format!(
-        "restored {} from a backup that was {} old; {} had something newer\n",
+        "restored {} from a backup that was {} old; {} had newer state\n",
         format::relative_time(report.at, now()),
         format::duration(report.at.since(report.backup_time)),
         plural(report.compared.len() as u64, "node"),
     );
-    let undone =
-        if report.is_accepted { "undone by the restore" } else { "undone by the restore. Repeat what you still want" };
+    let undone = if report.is_accepted {
+        "reverted by the restore"
+    } else {
+        "reverted by the restore (redo any that you still need)"
+    };
     for (is_kept, fate) in [(false, undone), (true, "kept")] {
         let lines = finding_lines(report.findings.iter().filter(|finding| finding.is_kept == is_kept));
         if !lines.is_empty() {
@@ -258,16 +265,16 @@ fn describe_report(report: &RestoreReport) -> String {
         }
     }
     if report.is_incomplete {
-        text.push_str("\nThere were more changes than this report can hold.\n");
+        text.push_str("\nThis report is truncated, because there were too many changes.\n");
     }
     let current = report.not_compared.iter().filter(|name| !report.not_connected.contains(name)).cloned().collect();
     let returning = if report.is_accepted {
-        "Members from before the restore"
+        "Nodes from before the restore"
     } else {
-        "Members from before the restore, which get no new secrets until you accept this report"
+        "Nodes from before the restore, which receive no new secrets until you accept this report"
     };
     for (what, names) in [
-        ("Not connected yet, so they may still show changes", &report.not_connected),
+        ("Not connected yet, so they may report more changes", &report.not_connected),
         ("Connected, with nothing newer than the backup", &current),
         (returning, &report.returning),
     ] {
@@ -277,15 +284,18 @@ fn describe_report(report: &RestoreReport) -> String {
     }
     if !report.is_accepted && !report.returning.is_empty() {
         text.push_str(
-            "If you had removed one of them after the backup, do so again: postroad node remove NAME --force\n",
+            "If you removed any of them after the backup, remove it again: postroad node remove NAME --force\n",
         );
     }
     for name in &report.to_reenroll {
-        let _ = writeln!(text, "\nThe links and workloads of {name} wait for a host: postroad node re-enroll {name}");
+        let _ = writeln!(
+            text,
+            "\nThe links and workloads of {name} are waiting for a new host: postroad node re-enroll {name}"
+        );
     }
-    text.push_str("\nNo node knows of changes to tokens, settings and unused secrets, so check those yourself.");
+    text.push_str("\nChanges to tokens, settings and unused secrets cannot be detected. Check those manually.");
     if report.is_accepted {
-        text.push_str("\nThis report is accepted.");
+        text.push_str("\nThis report has been accepted.");
     } else {
         text.push_str("\nWhen you are done: postroad control restore-report --accept");
     }
@@ -358,11 +368,12 @@ mod tests {
             returning: Vec::new(),
             to_reenroll: Vec::new(),
         };
-        let expected = "still want:\n  link late was added: postroad link add late --from web=127.0.0.1:1 --to db=db:2\n  \
+        let expected = "still need):\n  \
+                        link late was added: postroad link add late --from web=127.0.0.1:1 --to db=db:2\n  \
                         link later was added: postroad link add later --to db=db:3\n  secret key got a new value\n";
         assert!(describe_report(&report).contains(expected), "{}", describe_report(&report));
         report.is_accepted = true;
         let text = describe_report(&report);
-        assert!(text.ends_with("This report is accepted.") && !text.contains("Repeat"), "{text}");
+        assert!(text.ends_with("This report has been accepted.") && !text.contains("redo"), "{text}");
     }
 }

@@ -83,15 +83,16 @@ impl Command {
     pub fn run(&self, context: &Context) -> Result<Output, Failure> {
         match &self.verb {
             Verb::Set { name, value, .. } if !value.is_empty() => Err(Failure::usage(
-                "a secret's value is never an argument, because other users and the shell's history can read it",
+                "a secret's value cannot be passed as an argument, because it would be visible to other users and in \
+                 the shell history",
             )
-            .hint(format!("Give it in a file, or on standard input: postroad secret set {name} --file FILE"))),
+            .hint(format!("Pass it in a file or on standard input: postroad secret set {name} --file FILE"))),
             Verb::Set { name, file, following, .. } => set(context, name, file.as_deref(), following),
             Verb::List => list(context),
             Verb::Remove { name, yes } => {
-                confirm(*yes, &format!("The value of the secret {name} cannot be recovered afterwards"))?;
+                confirm(*yes, &format!("the value of secret {name} will be permanently deleted"))?;
                 let mut output = context.send(endpoint::SECRET_REMOVE.request(name))?;
-                output.human = format!("secret {name} is removed");
+                output.human = format!("removed secret {name}");
                 Ok(output)
             }
         }
@@ -103,8 +104,8 @@ fn read_value(name: &Name, file: Option<&Path>) -> Result<SecretValue, Failure> 
     let (source, bytes) = match file.filter(|file| *file != Path::new("-")) {
         Some(file) => (file.display().to_string(), read_bytes(file, limit)),
         None if io::stdin().is_terminal() => {
-            return Err(Failure::usage("no value was given, and the terminal would show one that is typed")
-                .hint(format!("Give it in a file, or through a pipe: postroad secret set {name} --file FILE")));
+            return Err(Failure::usage("no value was provided, and typing it would show it on the terminal")
+                .hint(format!("Pass it in a file or through a pipe: postroad secret set {name} --file FILE")));
         }
         None => {
             let mut bytes = Vec::new();
@@ -118,7 +119,7 @@ fn read_value(name: &Name, file: Option<&Path>) -> Result<SecretValue, Failure> 
                 check_size(name, VALUE_BYTES_MAX + 1)?;
             }
             return Err(Failure::failed("SECRET_UNREADABLE", format!("could not read {source}: {error}"))
-                .hint("Check the path, and that this user may read it"));
+                .hint("Check the path and its permissions"));
         }
     };
     // Treat a lone newline as empty, because that is what `echo "$UNSET"` prints.
@@ -135,8 +136,10 @@ fn set(context: &Context, name: &Name, file: Option<&Path>, following: &Followin
         (answer, warning) => answer?.warn(warning),
     };
     let SecretChange { changed, rollouts, stopped, .. } = read(&output)?;
-    let mut lines = vec![format!("secret {name} {}", if changed { "is set" } else { "has this value already" })];
-    lines.extend(stopped.iter().map(|workload| format!("{workload} is stopped, and gets the value when it starts")));
+    let mut lines = vec![format!("secret {name} {}", if changed { "is set" } else { "already has this value" })];
+    lines.extend(
+        stopped.iter().map(|workload| format!("{workload} is stopped, and will get the new value when it starts")),
+    );
     let mut by_entry: BTreeMap<u64, Vec<Name>> = BTreeMap::new();
     for rollout in rollouts {
         by_entry.entry(rollout.entry).or_default().push(rollout.workload);
@@ -160,8 +163,8 @@ fn set(context: &Context, name: &Name, file: Option<&Path>, following: &Followin
 /// Warns about a UTF-16 value. It is not converted, because replicas receive the file byte for byte.
 fn utf16_warning(value: &[u8]) -> Option<String> {
     matches!(value, [0xff, 0xfe, ..] | [0xfe, 0xff, ..]).then(|| {
-        "the value is UTF-16 text, which cannot be a variable and which few programs read; convert it with \
-         iconv -f UTF-16 -t UTF-8 and set it again"
+        "the value is UTF-16 text, which cannot be used as an environment variable and which few programs can read. \
+         Convert it with iconv -f UTF-16 -t UTF-8 and set it again"
             .to_owned()
     })
 }
@@ -176,11 +179,11 @@ fn outcome(results: &[Value], has_stopped: bool) -> &str {
 
 fn list(context: &Context) -> Result<Output, Failure> {
     let (SecretList { secrets }, mut output) = context.call(endpoint::SECRET_LIST.request())?;
-    let mut table = Table::new(["secret", "set", "earlier values", "used by"]);
+    let mut table = Table::new(["secret", "set", "previous values", "used by"]);
     for secret in &secrets {
         let user = |workload: &Name| {
             if secret.outdated.contains(workload) {
-                format!("{workload} (earlier value)")
+                format!("{workload} (previous value)")
             } else {
                 workload.to_string()
             }
@@ -190,7 +193,7 @@ fn list(context: &Context) -> Result<Output, Failure> {
         table.row([secret.name.to_string(), set, secret.earlier_values.to_string(), users]);
     }
     output.human = if table.is_empty() {
-        "there is no secret yet; to create one: postroad secret set NAME --file FILE".to_owned()
+        "no secrets yet. To create one: postroad secret set NAME --file FILE".to_owned()
     } else {
         table.render(context.style)
     };

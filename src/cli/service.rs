@@ -205,14 +205,17 @@ fn install(context: &Context, place: &Place, target: &Target) -> Result<Output, 
     if place.print {
         let others = plan.unit.runs_workloads.then(|| {
             let names: Vec<&str> = files[1..].iter().map(|(name, _)| *name).collect();
-            format!("workloads also need {}: --json prints them, --units DIR writes them", names.join(" and "))
+            format!(
+                "workloads also need {}. Use --json to print them, or --units DIR to write them",
+                names.join(" and ")
+            )
         });
         return Ok(Output::new(data, files[0].1.clone()).warn(plan.warnings.clone()).warn(others));
     }
     if target.fallback().is_some_and(|packaged| packaged.text() == files[0].1) {
         // Use the packaged unit rather than a copy, which would miss changes from package upgrades.
         let own: Vec<PathBuf> = [target.path()].into_iter().filter(|path| path.exists()).collect();
-        let mut lines = vec![format!("the package's unit fits this configuration: {PACKAGED}")];
+        let mut lines = vec![format!("the packaged unit already matches this configuration: {PACKAGED}")];
         lines.extend(remove_files(&[own, target.keeper_files()].concat())?);
         lines.push(restart_advice(name));
         data["path"] = PACKAGED.into();
@@ -230,17 +233,17 @@ fn install(context: &Context, place: &Place, target: &Target) -> Result<Output, 
     let mut unused = target.keeper_files();
     unused.retain(|path| files.iter().all(|(name, _)| target.units.join(name) != *path));
     lines.extend(remove_files(&unused)?);
-    lines.extend(plan.make_directories()?.iter().map(|path| format!("made {}", path.display())));
+    lines.extend(plan.make_directories()?.iter().map(|path| format!("created {}", path.display())));
     let balancer = target.balancer.as_ref().map(|config| config.display().to_string());
     let removal = target.command("remove", vec![("--database-balancer", balancer)])?;
     let removal = format!("{removal} --yes");
     let disable = format!("systemctl disable --now {name}");
     lines.extend(if target.fallback().is_some() {
         let back = in_turn(&[&removal, RELOAD, &format!("systemctl try-restart {name}")]);
-        [restart_advice(name), format!("To return to the package's unit: {back}")]
+        [restart_advice(name), format!("To switch back to the packaged unit: {back}")]
     } else if is_new {
         let start = in_turn(&[RELOAD, &format!("systemctl enable --now {name}")]);
-        [format!("To start it now and at boot: {start}"), format!("To undo it: {}", in_turn(&[&disable, &removal]))]
+        [format!("To start it now and at boot: {start}"), format!("To undo: {}", in_turn(&[&disable, &removal]))]
     } else {
         [restart_advice(name), format!("To remove it: {}", in_turn(&[&disable, &removal]))]
     });
@@ -265,7 +268,7 @@ fn for_package() -> Output {
 /// Writes a unit if it has changed, and returns a line that reports what was done.
 fn write(path: &Path, text: &str) -> Result<String, Failure> {
     let what = match fs::read(path) {
-        Ok(before) if before == text.as_bytes() => return Ok(format!("was up to date: {}", path.display())),
+        Ok(before) if before == text.as_bytes() => return Ok(format!("already up to date: {}", path.display())),
         Ok(_) => "replaced",
         Err(_) => "wrote",
     };
@@ -284,7 +287,8 @@ fn remove(context: &Context, place: &Place, target: &Target, yes: bool) -> Resul
     let path = target.path();
     let shown = path.display();
     if !path.exists() && target.fallback().is_some() {
-        let message = format!("the node's only unit is {PACKAGED}, which is removed with the package");
+        let message =
+            format!("the node's only unit is {PACKAGED}, which belongs to the package and is removed with it");
         let disable = in_turn(&["systemctl disable --now postroad"]);
         return Err(
             Failure::refused("SERVICE_UNKNOWN", message).hint(format!("Stop and disable the service: {disable}"))
@@ -293,20 +297,22 @@ fn remove(context: &Context, place: &Place, target: &Target, yes: bool) -> Resul
     if !path.exists() {
         let what = match &target.balancer {
             Some(config) if place.name.is_none() => {
-                format!("no unit in {} runs {}", target.units.display(), config.display())
+                format!("no unit in {} uses {}", target.units.display(), config.display())
             }
-            _ => format!("there is no {shown}"),
+            _ => format!("{shown} does not exist"),
         };
         let message = format!("{what}, so there is nothing to remove");
-        return Err(Failure::refused("SERVICE_UNKNOWN", message).hint("For units in another directory: --units DIR"));
+        return Err(
+            Failure::refused("SERVICE_UNKNOWN", message).hint("If the units are in another directory, add --units DIR")
+        );
     }
     let files = [vec![path.clone()], target.keeper_files()].concat();
     if place.print {
         let lines: Vec<String> = files.iter().map(|path| format!("would remove {}", path.display())).collect();
         return Ok(Output::new(json!({ "path": path }), lines.join("\n")));
     }
-    let fallback = target.fallback().map(|_| "the package's unit applies again");
-    let effect = fallback.unwrap_or("the service no longer starts at boot");
+    let fallback = target.fallback().map(|_| "the packaged unit will apply again");
+    let effect = fallback.unwrap_or("the service will no longer start at boot");
     confirm(yes, &format!("{shown} will be removed, and {effect}"))?;
     let reload = in_turn(&[RELOAD]);
     let undo = in_turn(&[&target.install_command()?]);
@@ -315,7 +321,7 @@ fn remove(context: &Context, place: &Place, target: &Target, yes: bool) -> Resul
     lines.extend(fallback.map(str::to_owned));
     let is_node_gone = target.balancer.is_none() && fallback.is_none();
     let warning = if is_node_gone { release_volumes(context, &unit)? } else { None };
-    let human = format!("{}\nTo update systemd: {reload}\nTo undo it: {undo}", lines.join("\n"));
+    let human = format!("{}\nTo reload systemd: {reload}\nTo undo: {undo}", lines.join("\n"));
     Ok(Output::new(json!({ "path": path }), human).warn(warning))
 }
 
@@ -347,8 +353,12 @@ fn remove_files(paths: &[PathBuf]) -> Result<Vec<String>, Failure> {
 fn failed(what: &str, path: &Path, error: &io::Error) -> Failure {
     let failure = paths::failed(what, path, error);
     match error.kind() {
-        io::ErrorKind::PermissionDenied => failure.hint("Run it as root, or use another directory: --units DIR"),
-        io::ErrorKind::NotFound => failure.hint("Does this host use systemd? --print shows the unit"),
+        io::ErrorKind::PermissionDenied => {
+            failure.hint("Run the command as root, or choose another directory with --units DIR")
+        }
+        io::ErrorKind::NotFound => {
+            failure.hint("Check that this host uses systemd. To only show the unit, add --print")
+        }
         _ => failure,
     }
 }

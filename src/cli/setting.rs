@@ -48,7 +48,7 @@ fn name_in_path(name: &str) -> Result<&str, Failure> {
 
 fn describe(setting: &types::Setting, style: Style) -> String {
     let types::Setting { name, value, default, min, max, description, .. } = setting;
-    format!("{} is {value} (default {default}, from {min} to {max})\n{description}", style.heading(shown_name(name)))
+    format!("{} is {value} (default {default}, range {min} to {max})\n{description}", style.heading(shown_name(name)))
 }
 
 impl Command {
@@ -75,7 +75,7 @@ impl Command {
                     context.call(endpoint::SETTING_SET.with(name_in_path(name)?, &body))?;
                 let name = shown_name(&name);
                 output.human = if before == value {
-                    format!("{name} is {value} already")
+                    format!("{name} is already {value}")
                 } else {
                     format!("{name} is now {value} (was {before})\nTo undo: postroad setting set {name} {before}")
                 };

@@ -37,7 +37,7 @@ const WORKLOADS_SHOWN: usize = 10;
 /// The number of outages listed below their common cause.
 const OUTAGES_SHOWN: usize = 3;
 
-const WITHOUT_LEADER: &str = "No leader answers, so this is what the node sees or last knew, and may be old.";
+const WITHOUT_LEADER: &str = "The leader is not responding. This is the node's own view, which may be out of date.";
 
 /// Show the health of the cluster and its workloads, and how to fix problems
 #[derive(Debug, Args)]
@@ -84,7 +84,7 @@ impl Command {
                 workloads: status.workloads.clone(),
             }),
             // The node already timed out waiting for a control node, and would do so again.
-            None if !output.warnings.is_empty() => Err("no control node answers".to_owned()),
+            None if !output.warnings.is_empty() => Err("no control node is responding".to_owned()),
             None => ask_control_node(context).map_err(|failure| failure.message),
         };
         // Nodes of earlier releases have no supervisor.
@@ -100,7 +100,7 @@ impl Command {
         head.extend(is_old.then(|| WITHOUT_LEADER.to_owned()));
         let workloads = match fleet {
             Ok(fleet) => self.workloads(&fleet.workloads, status, style),
-            Err(why) => wrap("", &format!("The workloads are unknown: {why}")),
+            Err(why) => wrap("", &format!("Workload status is unavailable: {why}")),
         };
         let mut parts = details::services(status, self.verbose);
         let mut problems = Vec::new();

@@ -88,17 +88,17 @@ fn create(context: &Context, wanted: &types::TokenCreate) -> Result<Output, Fail
     let ends = format::relative_time(token.expires, now());
     let address = match (&wanted.advertise, wanted.role) {
         (None, Role::Control | Role::Relay) => {
-            "Other nodes must be able to reach it: add --advertise HOST:9443 to the command, unless relay.advertised \
-             is set in its configuration.\n"
+            "Other nodes must be able to reach the host. Add --advertise HOST:9443 to the command, unless \
+             relay.advertised is set in its configuration.\n"
         }
         _ => "",
     };
     let then = match wanted.role {
         Role::Control => {
-            "That command only joins the host. It then says how to start the node there.\n\
-             Once the node runs, give it a vote, on the same host: postroad control promote NAME --authority FILE"
+            "The command only joins the host, and then shows how to start the node.\n\
+             Once the node is running, promote it on the same host: postroad control promote NAME --authority FILE"
         }
-        _ => "That command only joins the host. It then says how to start the node there.",
+        _ => "The command only joins the host, and then shows how to start the node.",
     };
     output.human = format!(
         "one {} can join with this token, which expires {ends}. Run this on its host:\n\n\
@@ -136,8 +136,7 @@ fn list(context: &Context) -> Result<Output, Failure> {
         });
         table.row([token.id.clone(), roles, token.state.clone(), ends, used.unwrap_or_default()]);
     }
-    output.human =
-        if table.is_empty() { "no token has been created yet".to_owned() } else { table.render(context.style) };
+    output.human = if table.is_empty() { "no tokens yet".to_owned() } else { table.render(context.style) };
     Ok(output)
 }
 
@@ -146,19 +145,19 @@ fn revoke(context: &Context, token: &str) -> Result<Output, Failure> {
         Ok(secret) => secret.id().to_string(),
         Err(_) if token.strip_prefix("token-").is_some_and(|number| number.parse::<u64>().is_ok()) => token.to_owned(),
         Err(_) => {
-            return Err(Failure::usage("this is neither a token's id, such as token-123, nor a token")
-                .hint("See them all: postroad token list"));
+            return Err(Failure::usage("expected a token or a token id, such as token-123")
+                .hint("To list the tokens: postroad token list"));
         }
     };
     let mut output = context.send(endpoint::TOKEN_REVOKE.request(&id))?;
-    output.human = format!("{id} is revoked: nobody can join with it");
+    output.human = format!("revoked {id}; it can no longer be used to join");
     Ok(output)
 }
 
 fn joinable(text: &str) -> Result<Role, String> {
     match text.to_ascii_lowercase().parse::<Role>()? {
         // No protocol uses operator certificates yet, so such a token would be useless.
-        Role::Operator => Err("nodes join as control, relay or node".to_owned()),
+        Role::Operator => Err("expected control, relay or node".to_owned()),
         role => Ok(role),
     }
 }
@@ -172,14 +171,14 @@ pub(super) fn lifetime(text: &str) -> Result<Duration, String> {
         "m" | "min" | "minute" | "minutes" => 60,
         "h" | "hour" | "hours" => 3_600,
         "d" | "day" | "days" => 86_400,
-        _ => return Err("write it as 90s, 30min, 1h or 2d".to_owned()),
+        _ => return Err("expected a duration such as 90s, 30min, 1h or 2d".to_owned()),
     };
     let seconds = number.parse::<u64>().ok().and_then(|number| number.checked_mul(unit));
     let max = TOKEN_LIFETIME_MAX.as_secs();
     match seconds {
         Some(seconds) if (1..=max).contains(&seconds) => Ok(Duration::from_secs(seconds)),
-        Some(0) => Err("it must be at least 1s".to_owned()),
-        _ => Err("it must be at most 7d: a forgotten token is a risk".to_owned()),
+        Some(0) => Err("must be at least 1s".to_owned()),
+        _ => Err("must be at most 7d, because a forgotten token is a security risk".to_owned()),
     }
 }
 

@@ -115,14 +115,18 @@ impl Command {
                 context.send(endpoint::UPDATE_RETRY.with(&UpdateRetry { skip: skip.clone(), force: *force }))?,
             ),
             Verb::Abandon { yes } => {
-                confirm_change(context, *yes, "the update ends, and each node stays on the release that it runs now")?;
+                confirm_change(
+                    context,
+                    *yes,
+                    "the update will be abandoned, and each node will stay on its current release",
+                )?;
                 follow::summarized(context.send(endpoint::UPDATE_ABANDON.request())?)
             }
             Verb::Restore { yes, force, follow } => {
                 confirm_change(
                     context,
                     *yes,
-                    "every node that the latest update has changed goes back to its previous release",
+                    "every node that the latest update changed will be rolled back to its previous release",
                 )?;
                 host_program::put_back(context)?;
                 follow.run(
@@ -131,12 +135,13 @@ impl Command {
                 )
             }
             Verb::Confirm { yes } => {
-                confirm_change(context, *yes, "the latest update can no longer be undone afterwards")?;
+                confirm_change(context, *yes, "you will no longer be able to roll back the latest update")?;
                 let (UpdateConfirmed { before, level }, mut output) =
                     context.call(endpoint::UPDATE_CONFIRM.request())?;
-                let change = if level > before { "has risen to" } else { "stays at" };
-                output.human =
-                    format!("The update is confirmed and cannot be undone; the format level {change} {level}");
+                let change = if level > before { "was raised to" } else { "stays at" };
+                output.human = format!(
+                    "The update is confirmed and can no longer be rolled back. The format level {change} {level}"
+                );
                 Ok(output)
             }
             Verb::Signing(verb) => verb.run(context),

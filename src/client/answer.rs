@@ -24,8 +24,8 @@ pub fn read_for<A: DeserializeOwned>(_: &Request<A>, output: &Output) -> Result<
 }
 
 fn malformed(error: &serde_json::Error, answer: &Value) -> Failure {
-    Failure::failed("ANSWER_MALFORMED", format!("the node's answer has an unknown format: {error}"))
-        .hint("Use the same release of postroad as the node; with --json, the error's details have the answer")
+    Failure::failed("ANSWER_MALFORMED", format!("the node's response has an unknown format: {error}"))
+        .hint("Use the same release of postroad as the node. To see the response in the error details, add --json")
         .details(serde_json::json!({ "answer": answer }))
 }
 
@@ -36,7 +36,7 @@ fn note(unknown_values: BTreeSet<String>) {
 /// Returns a warning if [`read`] encountered unknown values since the last call.
 pub fn unknown_values() -> Option<String> {
     let values = Vec::from_iter(UNKNOWN_VALUES.take()).join(", ");
-    (!values.is_empty()).then(|| format!("the node is newer than this command, so the output leaves out: {values}"))
+    (!values.is_empty()).then(|| format!("the node is newer than this command, so the output omits: {values}"))
 }
 
 /// Deserializes a response for a read-modify-write of its `spec`. Fails if the spec has fields or values that this
@@ -47,7 +47,7 @@ pub fn read_to_change<T: DeserializeOwned, Spec: DeserializeOwned>(output: &Outp
     if !lost.is_empty() {
         return Err(Failure::refused(
             "COMMAND_TOO_OLD",
-            format!("the node is newer than this command, which would drop: {lost}"),
+            format!("the node is newer than this command, so these values would be lost: {lost}"),
         )
         .hint("Use the same release of postroad as the node"));
     }

@@ -94,10 +94,11 @@ async fn connect_socket(path: &Path) -> io::Result<UnixStream> {
 fn connect_failure(socket: &Path, hint: String, error: &io::Error) -> Failure {
     let socket = socket.display();
     let message = match error.kind() {
-        ErrorKind::NotFound => format!("no node runs here: {socket} does not exist"),
-        ErrorKind::ConnectionRefused => format!("no node runs here: nothing listens on {socket}"),
+        ErrorKind::NotFound => format!("no node is running here: {socket} does not exist"),
+        ErrorKind::ConnectionRefused => format!("no node is running here: nothing is listening on {socket}"),
         ErrorKind::PermissionDenied => {
-            return Failure::unreachable(format!("{socket} belongs to another user")).hint("Run as the node's user");
+            return Failure::unreachable(format!("{socket} belongs to another user"))
+                .hint("Run the command as the node's user");
         }
         _ => format!("could not connect to {socket}: {error}"),
     };

@@ -56,7 +56,7 @@ pub(crate) async fn exchange(
             Err(_) => late(),
         };
         if let Some((remote, login)) = remote {
-            remote.skip(login.index, &format!("the node on {place} stopped answering"));
+            remote.skip(login.index, &format!("the node on {place} stopped responding"));
         }
         if repeats == 0 {
             return Err(failure);
@@ -100,7 +100,7 @@ async fn switch(stream: UnixStream, request: Request<Full<Bytes>>, place: &str) 
     }
     let response = answer.read(envelope::BYTES_MAX).await.map_err(|error| silent(place, &error))?;
     envelope::parse(response.status().as_u16(), response.body())?;
-    Err(Failure::failed("ANSWER_MALFORMED", "the node has answered without a stream"))
+    Err(Failure::failed("ANSWER_MALFORMED", "the node's response is not a stream"))
 }
 
 /// The identity of the user to send with a request over ssh. It is empty for local requests.
@@ -125,15 +125,15 @@ fn request(
     }
     request
         .body(Full::new(body.map(|body| Bytes::from(body.to_string())).unwrap_or_default()))
-        .map_err(|error| Failure::usage(format!("{address:?} is not a path of the API: {error}")))
+        .map_err(|error| Failure::usage(format!("{address:?} is not a valid API path: {error}")))
 }
 
 fn silent(place: &str, error: &dyn Display) -> Failure {
-    Failure::unreachable(format!("the node stopped answering on {place}: {error}"))
-        .hint("Check the node's log; the request may have succeeded")
+    Failure::unreachable(format!("the node on {place} stopped responding: {error}"))
+        .hint("The request may have succeeded. Check the node's log")
 }
 
 fn late() -> Failure {
-    Failure::timed_out(format!("the node did not answer within {} s", TIMEOUT.as_secs()))
-        .hint("The request may have succeeded: check before you try again")
+    Failure::timed_out(format!("the node did not respond within {} s", TIMEOUT.as_secs()))
+        .hint("The request may have succeeded. Check before you try again")
 }

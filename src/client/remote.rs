@@ -197,7 +197,7 @@ impl Remote {
                 biased;
                 dialled = dial(target, self.words, index) => dialled,
                 faster = scouts::first_to_answer(&self.targets, &later), if sends_scouts => {
-                    self.skip(index, &format!("{target} did not answer before {}", self.targets[faster]));
+                    self.skip(index, &format!("{target} was slower to respond than {}", self.targets[faster]));
                     overtaken.push_back(index);
                     untried.retain(|other| *other != faster);
                     untried.push_front(faster);
@@ -210,7 +210,11 @@ impl Remote {
                     return Ok((stream, login));
                 }
                 Ok((stream, login)) => {
-                    let lack = if login.contact() == Contact::Silent { "does not answer" } else { "reaches no leader" };
+                    let lack = if login.contact() == Contact::Silent {
+                        "is not responding"
+                    } else {
+                        "cannot reach the leader"
+                    };
                     self.skip(index, &format!("the node on {} {lack}", self.targets[index]));
                     search_began.get_or_insert_with(Instant::now);
                     if best.as_ref().is_none_or(|(_, other)| login.contact() < other.contact()) {
@@ -232,7 +236,7 @@ impl Remote {
             return Err(failures.remove(0));
         }
         let each: Vec<String> = failures.iter().map(|failure| format!("\n  {failure}")).collect();
-        Err(Failure::unreachable(format!("no host of the context answers:{}", each.concat())))
+        Err(Failure::unreachable(format!("no host in the context is responding:{}", each.concat())))
     }
 
     fn ends_search(&self, login: &Login) -> bool {
@@ -385,7 +389,7 @@ async fn log_in(target: &Target, launch: &sudo::Launch, index: usize) -> Result<
             () = keep_end(&mut errors, &mut stderr) => greeted.await,
         }
     };
-    let check = format!("See what this prints: ssh -n {} postroad connect", shell_word(target.as_str()));
+    let check = format!("Check the output of: ssh -n {} postroad connect", shell_word(target.as_str()));
     match greeted {
         Ok(Some(Ok(greeting))) => {
             login.greeting = greeting;
@@ -400,7 +404,9 @@ async fn log_in(target: &Target, launch: &sudo::Launch, index: usize) -> Result<
             }
             let message = format!("postroad connect failed on {target}: {}", last_words(&stderr));
             let failure = Failure::unreachable(message).hint(match status.and_then(|status| status.code()) {
-                Some(NOT_FOUND | UNKNOWN_WORDS) => "Install this release of postroad there, on the login's PATH",
+                Some(NOT_FOUND | UNKNOWN_WORDS) => {
+                    "Install this release of postroad on that host, in the SSH user's PATH"
+                }
                 _ => &check,
             });
             if sudo::has_failed(&stderr) { Ok(Attempt::SudoFailed(failure)) } else { Err(failure) }
@@ -408,7 +414,7 @@ async fn log_in(target: &Target, launch: &sudo::Launch, index: usize) -> Result<
         Err(_) => {
             let seconds = patience.as_secs();
             let why = last_words(&stderr);
-            Err(Failure::unreachable(format!("{target} did not answer within {seconds} s: {why}")).hint(check))
+            Err(Failure::unreachable(format!("{target} did not respond within {seconds} s: {why}")).hint(check))
         }
     }
 }

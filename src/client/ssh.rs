@@ -59,8 +59,8 @@ impl FromStr for Target {
 
     fn from_str(text: &str) -> Result<Self, Failure> {
         let invalid = |why: &str| {
-            Err(Failure::usage(format!("{text:?} is not an ssh target: {why}"))
-                .hint("Write user@host, an alias of your ssh configuration, or ssh://user@host:port"))
+            Err(Failure::usage(format!("{text:?} is not a valid SSH target: {why}"))
+                .hint("Use user@host, an alias from your SSH configuration, or ssh://user@host:port"))
         };
         let Parts { user, host, port } = Parts::of(text);
         // Restrict the user and host, because ssh may insert them into a `ProxyCommand`, which runs in a shell.
@@ -70,16 +70,16 @@ impl FromStr for Target {
                 && word.chars().all(|letter| letter.is_ascii_alphanumeric() || more.contains(letter))
         };
         if user.is_some_and(|user| !is_word(user, "-_.@+")) {
-            return invalid("its user is not valid");
+            return invalid("invalid user name");
         }
         if !is_word(host, "-_.:%+") {
-            return invalid("its host is not valid");
+            return invalid("invalid host name");
         }
         if host.matches(':').count() == 1 {
-            return invalid("a port needs ssh:// before the user");
+            return invalid("a target with a port must start with ssh://");
         }
         if port.is_some_and(|port| !port.parse::<u16>().is_ok_and(|port| port > 0)) {
-            return invalid("its port is not a number from 1 to 65535");
+            return invalid("the port must be a number from 1 to 65535");
         }
         Ok(Self { text: text.to_owned(), connection: Arc::default() })
     }
@@ -203,7 +203,7 @@ impl Target {
             if began.elapsed() >= CONSULT_TIMEOUT {
                 let _ = child.kill();
                 let _ = child.wait();
-                let message = format!("{self} did not answer within {} s", CONSULT_TIMEOUT.as_secs());
+                let message = format!("{self} did not respond within {} s", CONSULT_TIMEOUT.as_secs());
                 let hint = format!("Check that this works: ssh {} true", shell_word(self.as_str()));
                 return Err(Failure::unreachable(message).hint(hint));
             }
@@ -234,7 +234,7 @@ impl Target {
         (!self.is_this_host() && status.code() == Some(SSH_FAILED)).then(|| {
             let mut hint = format!("Check that this works: ssh {} true", shell_word(self.as_str()));
             if String::from_utf8_lossy(stderr).contains(KEY_CHANGED) {
-                hint.push_str(". If the server was reinstalled, that prints the command which forgets its old key");
+                hint.push_str(". If the server was reinstalled, ssh will show how to remove its old host key");
             }
             Failure::unreachable(format!("could not reach {self}: {}", last_words(stderr))).hint(hint)
         })
@@ -243,7 +243,7 @@ impl Target {
     /// The error for a command that could not be spawned.
     pub fn not_started(&self, error: &io::Error) -> Failure {
         let failure = Failure::unreachable(format!("could not run ssh for {self}: {error}"));
-        if error.kind() == io::ErrorKind::NotFound { failure.hint("Install OpenSSH's client") } else { failure }
+        if error.kind() == io::ErrorKind::NotFound { failure.hint("Install the OpenSSH client") } else { failure }
     }
 
     /// The ssh arguments that precede the command. Avoids URLs, because older ssh versions cannot parse IPv6 addresses
@@ -290,7 +290,7 @@ pub fn last_words(stderr: &[u8]) -> String {
     let lines: Vec<&str> =
         text.lines().map(|line| line.trim().trim_end_matches('.')).filter(|line| !line.is_empty()).collect();
     match &lines[lines.len().saturating_sub(2)..] {
-        [] => "it gave no reason".to_owned(),
+        [] => "no error message".to_owned(),
         last => printable(&last.join("; ")).into_owned(),
     }
 }

@@ -189,7 +189,7 @@ impl Supervisor {
             self.start_worker(false);
         }
         if let (Some(_), Some(worker)) = (self.kill_at.take_if(|at| *at <= now), &mut self.state.worker) {
-            worker.kill("the worker has not stopped after a second signal".to_owned());
+            worker.kill("the worker did not stop after a second signal".to_owned());
         }
         if now < self.ping_at {
             return;
@@ -202,7 +202,7 @@ impl Supervisor {
         let is_watched = |worker: &&mut Worker| !matches!(worker.stage, Stage::Checking | Stage::Stopping);
         let Some(worker) = self.state.worker.as_mut().filter(is_watched) else { return };
         if now >= worker.heard_at + self.hang_timeout {
-            return worker.kill(format!("the worker did not answer for {}", format::duration(self.hang_timeout)));
+            return worker.kill(format!("the worker did not respond for {}", format::duration(self.hang_timeout)));
         }
         worker.tell(&Order::Ping);
         if worker.ready_at.is_some_and(|ready_at| now >= ready_at + LASTING) {
@@ -223,7 +223,7 @@ impl Supervisor {
             self.kill_at.get_or_insert(self.now + STOP_AT_ONCE_TIMEOUT);
         }
         match &mut self.state.worker {
-            Some(worker) if worker.stage == Stage::Checking => worker.kill("the supervisor stops".to_owned()),
+            Some(worker) if worker.stage == Stage::Checking => worker.kill("the supervisor is stopping".to_owned()),
             Some(worker) => worker.tell(&Order::Stop { is_interrupt }),
             None => {}
         }
@@ -283,7 +283,9 @@ impl Supervisor {
         while let Some(worker) = &mut self.state.worker {
             match worker.channel.try_receive() {
                 Received::Message(note, descriptors) => self.on_note(note, descriptors),
-                Received::Unreadable(reason) => tracing::warn!("the supervisor ignores a note of its worker: {reason}"),
+                Received::Unreadable(reason) => {
+                    tracing::warn!("ignoring an unreadable message from the worker: {reason}")
+                }
                 Received::Nothing => return,
                 Received::Closed => {
                     worker.is_silent = true;
@@ -395,10 +397,10 @@ impl Supervisor {
 
     fn record_exit(&mut self, reason: String, pause: Duration) {
         if self.state.current.log.is_some() {
-            tracing::error!(pause_ms = pause.as_millis() as u64, "starting another worker, because {reason}");
+            tracing::error!(pause_ms = pause.as_millis() as u64, "starting a new worker, because {reason}");
         } else {
             // No worker has reported its log settings yet.
-            eprintln!("starting {} again, because {reason}", self.state.current.program.path.display());
+            eprintln!("restarting {}, because {reason}", self.state.current.program.path.display());
         }
         let report = &mut self.state.report;
         let at_ms = format::now().0;
@@ -421,7 +423,10 @@ impl Supervisor {
         let is_ready = self.state.worker.as_ref().is_some_and(|worker| worker.stage == Stage::Ready);
         if is_ready && self.reload.is_none() && self.queue.is_empty() && std::mem::take(&mut self.is_outdated) {
             let Err(error) = self.state.execute(&self.state.current.program);
-            tracing::warn!(%error, "the supervisor cannot execute its worker's program, so it keeps its own");
+            tracing::warn!(
+                %error,
+                "the supervisor keeps its current binary, because it cannot execute the worker's binary"
+            );
         }
     }
 }

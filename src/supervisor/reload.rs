@@ -122,9 +122,12 @@ fn program_path(choice: Option<&Choice>, service: &Service) -> PathBuf {
 
 /// Describes a candidate that exited during its check without reporting an error.
 fn unexplained_exit(program: &Path, status: WaitStatus) -> Cause {
-    let guess =
-        if status.exit_status().is_some() { ", as a release does that cannot take over from another" } else { "" };
-    because(format!("the program {} {} in its check{guess}", program.display(), ending(status)))
+    let guess = if status.exit_status().is_some() {
+        ", which can mean that this release does not support handover"
+    } else {
+        ""
+    };
+    because(format!("the binary {} {} during its check{guess}", program.display(), ending(status)))
 }
 
 impl Supervisor {
@@ -200,7 +203,7 @@ impl Supervisor {
         if phase == Phase::Checking {
             let program = self.reported_reload().and_then(|reload| reload.program.clone()).unwrap_or_default();
             let limit = format::duration(START_TIMEOUT);
-            let reason = format!("the program {} did not finish its check in {limit}", program.display());
+            let reason = format!("the binary {} did not finish its check within {limit}", program.display());
             self.finish_reload(Outcome::Refused, Some(because(reason)));
             return;
         }
@@ -210,7 +213,7 @@ impl Supervisor {
             worker.kill(format!("the worker was not ready after {limit}"));
         } else if worker.stage != Stage::Stopping {
             let limit = format::duration(LEAVE_TIMEOUT);
-            worker.kill(format!("the worker did not finish its part of a reload in {limit}"));
+            worker.kill(format!("the worker did not finish its handover within {limit}"));
         }
     }
 
@@ -377,8 +380,10 @@ impl Supervisor {
 
     /// Marks the last successful reload as rolled back, because its workers have kept failing since.
     fn report_late_rollback(&mut self, choice: Option<&Choice>, last_failure: &Cause) {
-        let reason =
-            format!("{FAILURES_MAX} workers in a row have ended soon after their start; last, {}", last_failure.reason);
+        let reason = format!(
+            "{FAILURES_MAX} consecutive workers exited soon after starting; most recently, {}",
+            last_failure.reason
+        );
         let cause = Cause { code: last_failure.code.clone(), reason };
         self.log_and_store_outcome(choice, Outcome::RolledBack, Some(&cause));
         if let Some(reload) = self.state.report.reloads.iter_mut().rfind(|reload| reload.outcome == Outcome::Done) {
@@ -392,7 +397,11 @@ impl Supervisor {
     pub(super) fn cancel_reloads(&mut self) {
         self.queue.clear();
         if let Some(step) = self.reload.take() {
-            self.end_step(step, Outcome::Deferred, Some(because("the service was stopped meanwhile".to_owned())));
+            self.end_step(
+                step,
+                Outcome::Deferred,
+                Some(because("the service was stopped during the reload".to_owned())),
+            );
         }
     }
 
@@ -433,19 +442,22 @@ impl Supervisor {
         let settled = match outcome {
             Outcome::Refreshed => Ending::Healthy,
             Outcome::Done => {
-                tracing::info!(release, "reload done: a new worker has taken over");
+                tracing::info!(release, "reload complete: a new worker took over");
                 Ending::Healthy
             }
             Outcome::Deferred => {
-                tracing::warn!("reload deferred, nothing has changed: {reason}");
+                tracing::warn!("reload deferred, nothing was changed: {reason}");
                 Ending::Deferred(reason)
             }
             Outcome::RolledBack => {
-                tracing::error!(release, "reload failed, so the previous program and configuration return: {reason}");
+                tracing::error!(
+                    release,
+                    "reload failed, rolling back to the previous binary and configuration: {reason}"
+                );
                 Ending::Failed(reason)
             }
             _ => {
-                tracing::warn!("reload refused, nothing has changed: {reason}");
+                tracing::warn!("reload rejected, nothing was changed: {reason}");
                 Ending::Failed(reason)
             }
         };
@@ -453,7 +465,10 @@ impl Supervisor {
             && let Some(choice) = choice
             && let Err(error) = choice::settle(data, choice, settled)
         {
-            tracing::error!(%error, "cannot record which program runs, so the next start may choose the one before");
+            tracing::error!(
+                %error,
+                "cannot record which binary is running, so the next start may use the previous one"
+            );
         }
     }
 }

@@ -108,7 +108,7 @@ impl Setup {
     pub(super) fn new(program: Program, choice: Option<Choice>, texts: Texts) -> Self {
         let why = match &choice {
             Some(choice) => choice.reason.clone(),
-            None => "it is the host's own program".to_owned(),
+            None => "it is the binary installed on the host".to_owned(),
         };
         Self { program, why, choice, texts, release: String::new(), log: None }
     }
@@ -224,7 +224,7 @@ impl State {
         let channel = inherit::channel(descriptor)?;
         match channel.try_receive() {
             Received::Message(saved, descriptors) => {
-                Self::restore(saved, descriptors).ok_or_else(|| io::Error::other("a part of its state is missing"))
+                Self::restore(saved, descriptors).ok_or_else(|| io::Error::other("part of its state is missing"))
             }
             Received::Unreadable(reason) => Err(io::Error::other(format!("its state is unreadable: {reason}"))),
             Received::Nothing | Received::Closed => Err(io::Error::other("its state is missing")),

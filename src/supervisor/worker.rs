@@ -88,7 +88,7 @@ impl Worker {
         match self.channel.send(order, descriptors) {
             // The worker is exiting, and its exit will show why.
             Err(error) if matches!(error.kind(), io::ErrorKind::BrokenPipe | io::ErrorKind::ConnectionReset) => {}
-            Err(error) => self.kill(format!("the worker could not be sent an order: {error}")),
+            Err(error) => self.kill(format!("a command could not be sent to the worker: {error}")),
             Ok(()) => {}
         }
     }

@@ -19,7 +19,7 @@ use postroad_trust::SecretValue;
 
 use crate::cli::passphrase;
 
-pub(in crate::cli) const PROMPT: &str = "Passphrase of the backup: ";
+pub(in crate::cli) const PROMPT: &str = "Backup passphrase: ";
 
 /// The magic bytes at the start of every binary age file.
 const AGE_BEGINS: &[u8; 19] = b"age-encryption.org/";
@@ -55,16 +55,14 @@ impl Lock {
             } else {
                 // Do not echo the value, because it may be the private key.
                 return Err(Failure::usage(
-                    "--recipient must be a whole public key of age-keygen, not one of SSH or a plugin",
+                    "--recipient must be a complete public key from age-keygen; SSH and plugin keys are not supported",
                 )
                 .hint("To print the public key of a key file: age-keygen -y FILE"));
             }
         }
         if !classic.is_empty() && !hybrid.is_empty() {
-            return Err(Failure::usage(
-                "one file cannot be encrypted to both post-quantum keys (age1pq1) and X25519 keys",
-            )
-            .hint("Give keys of one kind, or take a backup for each kind"));
+            return Err(Failure::usage("cannot encrypt one file to both post-quantum keys (age1pq1) and X25519 keys")
+                .hint("Use keys of one type, or create a separate backup for each type"));
         }
         Ok(Self::Recipients(if hybrid.is_empty() { classic } else { hybrid }))
     }
@@ -81,15 +79,15 @@ pub(super) fn encrypt(document: &BackupDocument, lock: Lock) -> io::Result<Vec<u
 const OTHER_FILES: [(&[u8], &str, &str); 3] = [
     (
         b"-----BEGIN AGE",
-        "an age file in ASCII armor, and only the binary form is read",
+        "an ASCII-armored age file, but only the binary format is supported",
         "Decrypt it with age --decrypt, and encrypt the result again without --armor",
     ),
     (
         b"-----BEGIN POSTROAD AUTHORITY",
-        "an authority's file, and not a backup",
-        "Name the backup first, and this file after --authority",
+        "an authority file, not a backup",
+        "Pass the backup as the first argument, and this file with --authority",
     ),
-    (b"{", "JSON, and a backup is read only in its encrypted form", "Name the file that postroad backup wrote"),
+    (b"{", "a JSON file, but only encrypted backups are supported", "Pass the file that postroad backup created"),
 ];
 
 /// Reads, decrypts and validates a complete backup.
@@ -132,7 +130,7 @@ pub(in crate::cli) fn read(path: &Path) -> Result<Vec<u8>, Failure> {
 }
 
 fn damaged(shown: &str, why: &str) -> Failure {
-    Failure::refused("BACKUP_DAMAGED", format!("{shown} {why}, and nothing was changed"))
+    Failure::refused("BACKUP_DAMAGED", format!("{shown} {why}; nothing was changed"))
         .hint("Copy the file again, or use an earlier backup")
 }
 
@@ -150,30 +148,32 @@ fn decrypt(
     let identities = identities(decryptor.is_scrypt(), passphrase_file, identity_file)?;
     let mut reader = decryptor.decrypt(identities.iter().map(AsRef::as_ref)).map_err(|error| match error {
         DecryptError::DecryptionFailed | DecryptError::KeyDecryptionFailed | DecryptError::NoMatchingKeys => {
-            let message = format!("the passphrase or key does not open {shown}, and nothing was changed");
-            Failure::refused("BACKUP_PASSPHRASE", message)
-                .hint("Use the passphrase or key that was given to postroad backup; it need not be the authority's")
+            let message = format!("wrong passphrase or key for {shown}; nothing was changed");
+            Failure::refused("BACKUP_PASSPHRASE", message).hint(
+                "Use the passphrase or key that you gave to postroad backup. It may differ from the authority's \
+                 passphrase",
+            )
         }
         _ => damaged("has a damaged header"),
     })?;
     let mut plain = Vec::new();
-    reader.read_to_end(&mut plain).map_err(|_| damaged("is damaged or cut off"))?;
+    reader.read_to_end(&mut plain).map_err(|_| damaged("is damaged or truncated"))?;
     decode(&plain, shown)
 }
 
 /// Parses and validates a decrypted backup.
 pub(in crate::cli) fn decode(plain: &[u8], shown: &str) -> Result<(BackupDocument, Backup), Failure> {
-    let foreign = || damaged(shown, "is not a backup of Postroad");
+    let foreign = || damaged(shown, "is not a Postroad backup");
     let document: BackupDocument = serde_json::from_slice(plain).map_err(|_| foreign())?;
     let content = SecretValue::from_base64(&document.content).ok_or_else(foreign)?;
     match codec::decode::<Backup>(content.expose()) {
         Ok(backup) if postroad_cluster::invariant::check_state(&backup.state).is_ok() => Ok((document, backup)),
         Err(WireError::Newer { level, .. }) => {
             let release = postroad_cluster::printable::cleaned(&document.release, 64);
-            let message = format!("{shown} has format level {level}, which this release does not read");
+            let message = format!("{shown} has format level {level}, which this release does not support");
             Err(Failure::refused("LEVEL_UNSUPPORTED", message).hint(format!("Install release {release} or later")))
         }
-        _ => Err(damaged(shown, "holds no valid state of a cluster")),
+        _ => Err(damaged(shown, "does not contain a valid cluster state")),
     }
 }
 
@@ -189,10 +189,12 @@ fn identities(
             identity.set_max_work_factor(BACKUP_WORK_FACTOR_MAX);
             return Ok(vec![Box::new(identity)]);
         }
-        None => return Err(Failure::usage("the backup is encrypted to a key").hint("Give that with --identity FILE")),
+        None => {
+            return Err(Failure::usage("the backup is encrypted with a key, not a passphrase")
+                .hint("Pass the key with --identity FILE"));
+        }
         Some(_) if has_passphrase => {
-            return Err(Failure::usage("the backup is encrypted with a passphrase, and not to a key")
-                .hint("Leave --identity out"));
+            return Err(Failure::usage("the backup is encrypted with a passphrase, not a key").hint("Omit --identity"));
         }
         Some(path) => path,
     };
@@ -201,8 +203,11 @@ fn identities(
     })?;
     let keys: Vec<_> = text.lines().filter_map(|line| identity(line.trim())).collect();
     if keys.is_empty() {
-        return Err(Failure::usage(format!("{} has no whole key that begins with AGE-SECRET-KEY-", path.display()))
-            .hint("Give the file that age-keygen wrote"));
+        return Err(Failure::usage(format!(
+            "{} does not contain a complete key that starts with AGE-SECRET-KEY-",
+            path.display()
+        ))
+        .hint("Pass the file that age-keygen created"));
     }
     Ok(keys)
 }
@@ -246,9 +251,9 @@ mod tests {
             }
         }
         for (content, named) in [
-            ("-----BEGIN AGE ENCRYPTED FILE-----\n", "ASCII armor"),
-            ("-----BEGIN POSTROAD AUTHORITY-----\n", "an authority's file"),
-            ("{\"cluster\":\"harbour\"}", "is JSON"),
+            ("-----BEGIN AGE ENCRYPTED FILE-----\n", "ASCII-armored"),
+            ("-----BEGIN POSTROAD AUTHORITY-----\n", "an authority file"),
+            ("{\"cluster\":\"harbour\"}", "is a JSON file"),
         ] {
             std::fs::write(&file, content).unwrap();
             assert!(open(&file, None, Some(&key)).err().unwrap().message.contains(named), "{named}");

@@ -24,7 +24,7 @@ use crate::cli::init;
 
 /// Reads `HH:MM` as minutes after midnight.
 pub(super) fn minute_of_day(text: &str) -> Result<u32, String> {
-    let wrong = || "write it as a time of day in UTC, such as 02:30".to_owned();
+    let wrong = || "expected a time of day in UTC, such as 02:30".to_owned();
     let (hours, minutes) = text.trim().split_once(':').ok_or_else(wrong)?;
     match (hours.parse::<u32>(), minutes.parse::<u32>()) {
         (Ok(hour @ 0..24), Ok(minute @ 0..60)) if minutes.len() == 2 => Ok(hour * 60 + minute),
@@ -39,7 +39,7 @@ pub(super) fn read_or_make_key(path: &Path) -> Result<(String, bool), Failure> {
     }
     let key = make_key(path).map_err(|error| {
         Failure::failed("BACKUP_UNWRITTEN", format!("could not write the key to {}: {error}", quoted_path(path)))
-            .hint("Name a file in a directory of this machine that you may write")
+            .hint("Choose a file in a writable directory on this machine")
     })?;
     Ok((key, true))
 }
@@ -49,8 +49,9 @@ pub(in crate::cli) fn read_key(path: &Path) -> Result<String, Failure> {
     let key = read_secret(path)
         .map_err(|error| Failure::failed("BACKUP_UNREADABLE", format!("could not read the key {shown}: {error}")))?;
     BackupSet::check_key(&key).map_err(|why| {
-        let hint = "Give the file that backups set has written. Only for new backups, give that command a new name";
-        Refusal::new(code::BACKUP_LOCATION_INVALID, format!("{shown} is no key for backups: {why}"), hint)
+        let hint = "Pass the key file that postroad backups set created. To start new backups with a new key, pass \
+                    that command a file name that does not exist yet";
+        Refusal::new(code::BACKUP_LOCATION_INVALID, format!("{shown} is not a valid backup key: {why}"), hint)
     })?;
     Ok(key)
 }
@@ -76,7 +77,7 @@ pub(in crate::cli) fn read_variables(path: &Path) -> Result<BTreeMap<String, Str
         Failure::failed("BACKUP_UNREADABLE", format!("could not read the variables in {shown}: {error}"))
     })?;
     let Variables { values, warnings } = parse_variables(&text).map_err(|refusal| {
-        let message = format!("{shown} cannot be used: {}", refusal.message);
+        let message = format!("cannot use {shown}: {}", refusal.message);
         Failure::from(Refusal { message, ..refusal })
     })?;
     let standard_error = ProgressOutput::new(Style::default(), true);
@@ -123,11 +124,11 @@ mod tests {
         fs::write(&path, format!("\u{feff}{key}\r\n")).unwrap();
         assert_eq!(read_or_make_key(&path).unwrap().0, key);
         for (content, expected) in [
-            (String::new(), "fewer than 32 characters"),
-            ("hunter2\n".to_owned(), "fewer than 32 characters"),
+            (String::new(), "shorter than 32 characters"),
+            ("hunter2\n".to_owned(), "shorter than 32 characters"),
             (format!("{key} \n"), "ends with a space"),
             (format!("{key}\n{key}\n"), "more than one line"),
-            (key.repeat(30), "more than 1024 bytes"),
+            (key.repeat(30), "longer than 1024 bytes"),
         ] {
             fs::write(&path, &content).unwrap();
             let failure = read_or_make_key(&path).unwrap_err().to_string();

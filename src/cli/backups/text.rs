@@ -26,8 +26,8 @@ fn subject(workload: Option<&Name>) -> String {
 /// Describes the backup location and schedule.
 pub(super) fn schedule(page: &BackupPage) -> String {
     match (&page.location, &page.at) {
-        (Some(location), Some(at)) => format!("Backups go to {location}, every night at {at} UTC"),
-        _ => "Backups are off. To turn them on: postroad backups set LOCATION --key-file FILE".to_owned(),
+        (Some(location), Some(at)) => format!("Backups run every night at {at} UTC and are stored in {location}"),
+        _ => "Backups are disabled. To enable them: postroad backups set LOCATION --key-file FILE".to_owned(),
     }
 }
 
@@ -38,7 +38,7 @@ pub(super) fn list(page: &BackupPage, style: Style) -> String {
     for (workload, backup) in asked_for(page, Scope::All) {
         let subject = subject(workload);
         let next = match (&backup.running, &backup.obstacle, backup.next) {
-            (Some(_), ..) => "under way".to_owned(),
+            (Some(_), ..) => "in progress".to_owned(),
             (None, None, Some(next)) => relative_time(next, page.now),
             (None, ..) => "waits".to_owned(),
         };
@@ -70,7 +70,7 @@ pub(super) fn list(page: &BackupPage, style: Style) -> String {
             remarks.push(format!("{subject}: {}", running.waits_for));
         }
         if let Some(obstacle) = &backup.obstacle {
-            remarks.push(format!("{subject}: no backup begins, since {obstacle}"));
+            remarks.push(format!("{subject}: the backup cannot start, because {obstacle}"));
         }
         remarks.extend(problems(workload, backup));
     }
@@ -78,7 +78,11 @@ pub(super) fn list(page: &BackupPage, style: Style) -> String {
         lines.push(table.render_whole(style).trim_end().to_owned());
     }
     if page.location.is_some() && page.verify_days.is_none() {
-        lines.push("Verification is recorded from format level 5. To see the level: postroad node list".to_owned());
+        lines.push(
+            "Verification results are only recorded at format level 5 or later. To see the current level: \
+             postroad node list"
+                .to_owned(),
+        );
     }
     lines.extend(remarks);
     lines.extend(warnings(page, Scope::All));
@@ -90,7 +94,7 @@ fn problems(workload: Option<&Name>, backup: &BackupStatus) -> Vec<String> {
     let subject = subject(workload);
     let mut lines = Vec::new();
     if let Some(failure) = &backup.failure {
-        lines.push(format!("the backup of {subject} has failed on {}: {}", failure.node, failure.reason));
+        lines.push(format!("the backup of {subject} failed on {}: {}", failure.node, failure.reason));
     }
     lines.extend(backup.damage.as_ref().map(|damage| damage.summary(&subject)));
     lines.extend(backup.remedy(workload).map(|remedy| format!("  {remedy}")));
@@ -105,7 +109,7 @@ pub(super) fn repair_question(workload: Option<&Name>, backup: &BackupStatus) ->
         let ids: Vec<String> = damage.incomplete.iter().map(|snapshot| Moment::id_of_backup(snapshot)).collect();
         question = format!("{question} (currently {})", ids.join(", "));
     }
-    format!("{question}, including the files in them that are intact")
+    format!("{question}, including any intact files in them")
 }
 
 /// Returns the warnings of the latest backups, which succeeded despite them.
@@ -133,7 +137,7 @@ pub(super) fn steps(page: &BackupPage, scope: Scope<'_>) -> Vec<String> {
         if let Some(running) = &backup.running {
             steps.push(format!("backing up {subject}: {}", running.waits_for));
         } else if let Some(obstacle) = &backup.obstacle {
-            steps.push(format!("the backup of {subject} waits, since {obstacle}"));
+            steps.push(format!("the backup of {subject} is waiting, because {obstacle}"));
         }
     }
     steps
@@ -145,8 +149,8 @@ pub(super) fn results(page: &BackupPage, scope: Scope<'_>, outcome: Outcome) -> 
     for (workload, backup) in asked_for(page, scope) {
         let subject = subject(workload);
         if backup.is_requested {
-            let why = backup.obstacle.as_ref().map(|obstacle| format!(", since {obstacle}")).unwrap_or_default();
-            lines.push(format!("the backup of {subject} has not ended yet{why}"));
+            let why = backup.obstacle.as_ref().map(|obstacle| format!(", because {obstacle}")).unwrap_or_default();
+            lines.push(format!("the backup of {subject} has not finished yet{why}"));
             // The recorded failure belongs to an earlier attempt.
             lines.extend(problems(workload, &BackupStatus { failure: None, ..backup.clone() }));
             continue;
@@ -156,18 +160,18 @@ pub(super) fn results(page: &BackupPage, scope: Scope<'_>, outcome: Outcome) -> 
             && backup.damage.as_ref().is_none_or(|damage| damage.is_located)
         {
             let took = duration(Duration::from_secs(last.took_seconds.max(1)));
-            let sizes = format!("{}, with {} added to the storage", bytes(last.bytes), bytes(last.added_bytes));
-            lines.push(format!("{subject} is backed up: {sizes} by {} in {took}", last.node));
+            let sizes = format!("{} ({} added to the repository)", bytes(last.bytes), bytes(last.added_bytes));
+            lines.push(format!("backed up {subject}: {sizes} on {} in {took}", last.node));
         }
         lines.extend(problems(workload, backup));
     }
     let why = match outcome {
-        Outcome::Superseded => Some("Another command has turned backups off, or removed the workload"),
-        Outcome::Unknown => Some("The node no longer answers, so the result is unknown"),
-        Outcome::TimedOut => Some("The command has stopped waiting, and the request stands"),
+        Outcome::Superseded => Some("Another command disabled backups or removed the workload"),
+        Outcome::Unknown => Some("The result is unknown, because the node stopped responding"),
+        Outcome::TimedOut => Some("Timed out waiting, but the backup is still requested"),
         _ => None,
     };
-    lines.extend(why.map(|why| format!("{why}. See what happens: postroad backups list")));
+    lines.extend(why.map(|why| format!("{why}. To check the status: postroad backups list")));
     lines.join("\n")
 }
 
@@ -175,24 +179,25 @@ pub(super) fn results(page: &BackupPage, scope: Scope<'_>, outcome: Outcome) -> 
 pub(super) fn what_to_keep(location: &str, key_file: &Path, env_file: Option<&Path>) -> String {
     let variables = match env_file {
         Some(file) => format!("its variables in {}", quoted_path(file)),
-        None => "its variables, if it has any".to_owned(),
+        None => "its variables, if any".to_owned(),
     };
     format!(
-        "\n\nKeep these off the cluster, and outside that location. After the loss of every server you need all \
-         three:\n  \
-         the key file {}, which opens every backup\n  \
-         the location {location}, with {variables}\n  \
-         the cluster's authority file, with its passphrase",
+        "\n\nStore these outside the cluster and outside the backup location. You need all three if every server is \
+         lost:\n\
+         \x20 the key file {}, which decrypts every backup\n\
+         \x20 the location {location}, with {variables}\n\
+         \x20 the cluster's authority file, with its passphrase",
         quoted_path(key_file)
     )
 }
 
 /// Returns the output of `backups disable`. `location` is the previous backup location.
 pub(super) fn disabled(location: Option<&str>) -> String {
-    let Some(location) = location else { return "backups are off already".to_owned() };
+    let Some(location) = location else { return "backups are already disabled".to_owned() };
     format!(
-        "backups are off, and nothing in {location} was deleted. Keep the key file, without which those cannot be \
-         opened\nTo undo, with --env-file if the location has variables: postroad backups set {} --key-file FILE",
+        "backups are disabled. Nothing in {location} was deleted. Keep the key file, because you need it to read \
+         those backups\n\
+         To undo (add --env-file if the location needs variables): postroad backups set {} --key-file FILE",
         quoted(location)
     )
 }
@@ -223,11 +228,11 @@ mod tests {
         let lines: Vec<String> =
             text.lines().map(|line| line.split_whitespace().collect::<Vec<_>>().join(" ")).collect();
         for expected in [
-            "Backups go to /mnt/backups, every night at 02:00 UTC",
+            "Backups run every night at 02:00 UTC and are stored in /mnt/backups",
             "the cluster 2 h ago 2 KiB 9 B a never in 1 h",
             "workload mail none yet waits",
-            "the backup of workload shop has failed on b: no space left",
-            "Make room in the storage, and try again: postroad backups run shop",
+            "the backup of workload shop failed on b: no space left",
+            "Free up space in the storage, and try again: postroad backups run shop",
         ] {
             assert!(lines.iter().any(|line| line == expected), "{expected} is not in\n{text}");
         }
@@ -253,8 +258,8 @@ mod tests {
     #[test]
     fn an_earlier_backup_is_never_reported_as_the_new_one() {
         let text = results(&page(), Scope::All, Outcome::TimedOut);
-        assert!(text.starts_with("the cluster is backed up: 2 KiB, with 9 B added to the storage by a in 3 s\n"));
-        assert!(text.contains("workload mail has not ended yet, since its data is being restored"), "{text}");
-        assert!(text.contains("workload shop has failed") && !text.contains("shop is backed up"), "{text}");
+        assert!(text.starts_with("backed up the cluster: 2 KiB (9 B added to the repository) on a in 3 s\n"));
+        assert!(text.contains("workload mail has not finished yet, because its data is being restored"), "{text}");
+        assert!(text.contains("workload shop failed") && !text.contains("backed up workload shop"), "{text}");
     }
 }

@@ -30,7 +30,7 @@ pub(super) struct Variables {
 }
 
 fn invalid(why: String) -> Refusal {
-    let hint = "Write one NAME=value on each line, and give a comment a line of its own";
+    let hint = "Write one NAME=value per line, and put comments on separate lines";
     Refusal::new(code::BACKUP_LOCATION_INVALID, why, hint)
 }
 
@@ -58,7 +58,11 @@ fn from_profiles(text: &str, warnings: &mut Vec<String>) -> Result<String, Refus
         _ if profiles.contains(&"default") => "default",
         _ => {
             let why = "it is an AWS credentials file with several profiles, and none is named default";
-            return Err(Refusal::new(code::BACKUP_LOCATION_INVALID, why, "Copy one profile into a file of its own"));
+            return Err(Refusal::new(
+                code::BACKUP_LOCATION_INVALID,
+                why,
+                "Copy the profile that you want into a separate file",
+            ));
         }
     };
     let mut converted = Vec::new();
@@ -80,8 +84,8 @@ fn from_profiles(text: &str, warnings: &mut Vec<String>) -> Result<String, Refus
         converted.push(kept);
     }
     if !converted.iter().any(|line| line.starts_with("aws_secret_access_key=")) {
-        let why = "it is an AWS file whose profile has no aws_secret_access_key";
-        return Err(Refusal::new(code::BACKUP_LOCATION_INVALID, why, "Give the file that has the access key"));
+        let why = "it is an AWS file, but its profile has no aws_secret_access_key";
+        return Err(Refusal::new(code::BACKUP_LOCATION_INVALID, why, "Pass the file that contains the access key"));
     }
     Ok(converted.join("\n"))
 }
@@ -162,10 +166,10 @@ pub(super) fn parse_variables(text: &str) -> Result<Variables, Refusal> {
         let first = *first_lines.entry(canonical(name)).or_insert(*number);
         let is_repeated = lines_of(name).len() > 1 || assignments[&first].1 != *value;
         if first != *number && is_repeated {
-            warnings.push(format!("line {number} replaces the value that line {first} gives to {}", canonical(name)));
+            warnings.push(format!("line {number} overrides line {first}, which also sets {}", canonical(name)));
         }
         if let Some(what) = suspicion(value).filter(|_| lines_of(name).last() == Some(number)) {
-            warnings.push(format!("line {number} has {what}, which becomes part of the value of {name}"));
+            warnings.push(format!("line {number} contains {what}, which becomes part of the value of {name}"));
         }
     }
     BackupSet::check_variables(&values)?;
@@ -212,7 +216,7 @@ mod tests {
             ("AWS_SECRET_ACCESS_KEY=hunter2 AWS_REGION=eu", "second assignment"),
             ("AWS_SECRET_ACCESS_KEY='hunter2' AWS_REGION='eu'", "second assignment"),
             ("AWS_SECRET_ACCESS_KEY=hunter2; export B=1", "second assignment"),
-            ("AWS_ACCESS_KEY_ID=hunter2", "replaces the value that line 1"),
+            ("AWS_ACCESS_KEY_ID=hunter2", "overrides line 1"),
         ] {
             let warnings = parse_variables(&format!("AWS_ACCESS_KEY_ID=me\n{line}\n")).unwrap().warnings.join("\n");
             assert!(warnings.starts_with("line 2 ") && warnings.contains(expected), "{line}: {warnings}");
@@ -227,10 +231,10 @@ mod tests {
         for (text, expected) in [
             ("AWS_ACCESS_KEY_ID=me\nhunter2\n", "line 2 is not of the form"),
             ("AWS_ACCESS_KEY_ID=hunter2 # mine\n", "the # in line 1"),
-            ("AWS_ACCESS_KEY_ID=\"hunter2\n", "never closed"),
-            ("RESTIC_PASSWORD_COMMAND=hunter2\n", "may not get RESTIC_PASSWORD_COMMAND"),
-            ("hunter2==\n", "may not get one of the variables"),
-            ("AWS_ACCESS_KEY_ID='hunter2\nhunter2'\n", "has control characters"),
+            ("AWS_ACCESS_KEY_ID=\"hunter2\n", "unterminated quote"),
+            ("RESTIC_PASSWORD_COMMAND=hunter2\n", "RESTIC_PASSWORD_COMMAND cannot be passed to restic"),
+            ("hunter2==\n", "one of the variables cannot be passed to restic"),
+            ("AWS_ACCESS_KEY_ID='hunter2\nhunter2'\n", "contains control characters"),
             ("[a]\naws_secret_access_key=hunter2\n[b]\naws_secret_access_key=hunter2", "several profiles"),
             ("[default]\ncredential_process=hunter2", "no aws_secret_access_key"),
         ] {

@@ -68,9 +68,10 @@ impl Add {
         let (nodes, databases) = nodes_and_databases(&read(&output)?);
         output.human = format!(
             "balancer {name} runs on {nodes} and routes to {databases}\n\
-             Each of these nodes needs a file with the ports and the monitoring account. Set {name} = FILE under \
-             [balancers] in its postroad.toml, and run postroad node reload there. For a template: postroad balancer \
-             example\n\
+             Each of these nodes needs a file with the ports and the monitoring account:\n\
+             \x20 1. Create the file from the template: postroad balancer example\n\
+             \x20 2. Set {name} = FILE under [balancers] in the node's postroad.toml.\n\
+             \x20 3. On that node, run: postroad node reload\n\
              To undo: postroad balancer remove {name}"
         );
         Ok(output)
@@ -85,7 +86,7 @@ impl Set {
         let (nodes, databases) = nodes_and_databases(&balancer);
         output.human = if changed {
             format!(
-                "balancer {name} runs on {nodes} and routes to {databases}; open connections stay\n\
+                "balancer {name} runs on {nodes} and routes to {databases}; existing connections stay open\n\
                  To undo: postroad balancer set {name}{}",
                 verbs::written(&undo(&before, &balancer))
             )
@@ -101,7 +102,7 @@ fn state(node: &BalancerNode) -> String {
     match (node.runs, &node.primary, &node.error) {
         (None, ..) => "no report yet".to_owned(),
         (Some(_), _, Some(error)) => error.clone(),
-        (Some(false), ..) => "does not run".to_owned(),
+        (Some(false), ..) => "not running".to_owned(),
         (Some(true), primary, None) => {
             let list = if node.current == Some(false) { ", with an outdated list" } else { "" };
             format!("writes go to {}{list}", primary.as_deref().unwrap_or("no node"))
@@ -116,14 +117,14 @@ pub(super) fn list(context: &Context) -> Result<Output, Failure> {
         let ids = balancer.databases.keys().cloned().collect::<Vec<_>>().join(", ");
         let mut first = [balancer.name.clone(), ids];
         if balancer.on.is_empty() {
-            table.row(first.iter().cloned().chain(["-".to_owned(), "no node runs it".to_owned()]));
+            table.row(first.iter().cloned().chain(["-".to_owned(), "not running on any node".to_owned()]));
         }
         for node in &balancer.on {
             table.row(std::mem::take(&mut first).into_iter().chain([node.node.clone(), state(node)]));
         }
     }
     output.human = if table.is_empty() {
-        "the cluster has no balancer; add one: postroad balancer add NAME --to ID=HOST:PORT --on NODE".to_owned()
+        "no balancers yet. To add one: postroad balancer add NAME --to ID=HOST:PORT --on NODE".to_owned()
     } else {
         table.render(context.style)
     };
@@ -133,7 +134,7 @@ pub(super) fn list(context: &Context) -> Result<Output, Failure> {
 pub(super) fn show(context: &Context, name: &Name) -> Result<Output, Failure> {
     let (BalancerDetails { balancer, here }, mut output) = context.call(endpoint::BALANCER_SHOW.request(name))?;
     let made =
-        balancer.made.map_or_else(|| "not known on this node".to_owned(), |made| format::relative_time(made, now()));
+        balancer.made.map_or_else(|| "unknown on this node".to_owned(), |made| format::relative_time(made, now()));
     let mut lines = vec![context.style.heading(&balancer.name), format!("  made   {made}")];
     for (label, text) in options::lines(FIELDS, &present(&balancer)) {
         lines.push(format!("  {label:<8} {text}"));
@@ -151,10 +152,13 @@ pub(super) fn show(context: &Context, name: &Name) -> Result<Output, Failure> {
 }
 
 pub(super) fn remove(context: &Context, name: &Name, yes: bool) -> Result<Output, Failure> {
-    confirm(yes, &format!("{name} is removed: its ports and open connections close on every node that runs it"))?;
+    confirm(
+        yes,
+        &format!("{name} will be removed, which closes its ports and connections on every node that runs it"),
+    )?;
     let output = context.change(Wanted::NoBalancer(name))?;
     let flags = verbs::written(&options::export(FIELDS, &present(&read(&output)?)));
-    let human = format!("balancer {name} is removed\nTo add it again: postroad balancer add {name}{flags}");
+    let human = format!("removed balancer {name}\nTo add it again: postroad balancer add {name}{flags}");
     Ok(Output { human, ..output })
 }
 

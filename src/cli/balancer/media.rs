@@ -57,6 +57,6 @@ pub(super) fn check(file: &Path) -> Result<Output, Failure> {
     let table = table::load(file)?;
     let relays = plural(table.relays.len() as u64, "relay");
     let pins = plural((table.pins.len() + table.prefix_pins.len()) as u64, "pin");
-    let human = format!("{}: nothing is wrong; a media table with {relays} and {pins}", file.display());
+    let human = format!("{}: valid media table with {relays} and {pins}", file.display());
     Ok(Output::new(json!({ "file": file, "table": table }), human))
 }

@@ -56,7 +56,7 @@ pub(in crate::cli) fn check(loaded: &Loaded) -> Result<Vec<String>, Failure> {
     let mut failures: Vec<Failure> = results.into_iter().filter_map(Result::err).collect();
     if failures.len() > 1 {
         let message = failures.iter().map(Failure::to_string).collect::<Vec<_>>().join("\n");
-        let hint = format!("Fix these {} errors, and check again", failures.len());
+        let hint = format!("Fix these {} errors and run the check again", failures.len());
         return Err(Failure { message, ..failures.swap_remove(0) }.hint(hint));
     }
     warnings.extend(expired_certificates(config));
@@ -65,7 +65,7 @@ pub(in crate::cli) fn check(loaded: &Loaded) -> Result<Vec<String>, Failure> {
     }
     if is_set(loaded, "link.flow_wait_seconds") {
         let hint = "postroad setting set flow_wait_seconds 60";
-        warnings.push(format!("link.flow_wait_seconds has no effect; change the cluster's setting instead: {hint}"));
+        warnings.push(format!("link.flow_wait_seconds has no effect. Use the cluster setting instead: {hint}"));
     }
     failures.pop().map_or(Ok(warnings), Err)
 }
@@ -81,7 +81,7 @@ fn relative_paths(loaded: &Loaded) -> Vec<String> {
         .filter(|setting| setting.key.kind == Kind::Path)
         .filter(|setting| setting.value.as_ref().is_some_and(|path| Path::new(&path.to_string()).is_relative()))
         .map(|setting| {
-            format!("{} is not an absolute path, so it depends on where the node is started", setting.key.path())
+            format!("{} is a relative path, so it depends on the node's working directory", setting.key.path())
         })
         .collect()
 }
@@ -111,10 +111,11 @@ fn runnable(key: &str, path: &Path) -> Result<(), Failure> {
     let in_path = env::split_paths(&searched).map(|folder| folder.join(path)).find(|found| is_bare && found.is_file());
     let program = in_path.as_deref().unwrap_or(path);
     if !program.is_file() || (is_bare && in_path.is_none()) {
-        return Err(unusable("there is no such program").hint("Give its absolute path, without arguments"));
+        return Err(unusable("program not found").hint("Use its absolute path, without arguments"));
     }
-    rustix::fs::access(program, rustix::fs::Access::EXEC_OK)
-        .map_err(|_| unusable("this user may not run it").hint(format!("Run: chmod +x {}", quoted_path(program))))
+    rustix::fs::access(program, rustix::fs::Access::EXEC_OK).map_err(|_| {
+        unusable("it is not executable by this user").hint(format!("Run: chmod +x {}", quoted_path(program)))
+    })
 }
 
 fn data_directory(loaded: &Loaded, warnings: &mut Vec<String>) -> Result<(), Failure> {
@@ -126,7 +127,7 @@ fn data_directory(loaded: &Loaded, warnings: &mut Vec<String>) -> Result<(), Fai
         Err(error @ (DiskError::OtherOwner { .. } | DiskError::System { .. })) => {
             // A service runs as its own user, and systemd creates the default directory for that user.
             warnings.extend(
-                is_set(loaded, "node.data").then(|| format!("as this user, the node would not start: {error}")),
+                is_set(loaded, "node.data").then(|| format!("the node would fail to start as this user: {error}")),
             );
             Ok(())
         }
@@ -141,8 +142,10 @@ fn api_socket(config: &Config, warnings: &mut Vec<String>) -> Result<(), Failure
     match folder.filter(|folder| folder.try_exists().is_ok_and(|exists| !exists)) {
         // Directories under `/run` are created at every start.
         Some(folder) if folder.starts_with("/run") => {
-            warnings
-                .push(format!("the node starts only once {}, the directory of api.socket, exists", folder.display()));
+            warnings.push(format!(
+                "the node cannot start until {} exists, which is the directory of api.socket",
+                folder.display()
+            ));
             Ok(())
         }
         Some(folder) => Err(unusable("api.socket", path, "its directory does not exist")
@@ -170,14 +173,14 @@ fn ports(loaded: &Loaded, balancers: &[(String, SocketAddr)], warnings: &mut Vec
     let is_chosen = |key: &str| is_set(loaded, key) || balancers.iter().any(|(known, _)| known == key);
     for (at, &(key, address, tcp, udp)) in used.iter().enumerate() {
         if is_chosen(key) && is_foreign(address) {
-            warnings.push(format!("{key} is {address}, and this host does not have that address now"));
+            warnings.push(format!("{key} is {address}, which is not currently an address of this host"));
         }
         for &(other_key, other, other_tcp, other_udp) in &used[..at] {
             if ((tcp && other_tcp) || (udp && other_udp)) && collide(address, other) {
-                let message = format!("{key} is {address} and {other_key} is {other}, so only one of them can listen");
+                let message = format!("{key} ({address}) conflicts with {other_key} ({other})");
                 // A default address may be unused. For example, only relays listen on `listen.relay`.
                 if is_chosen(key) && is_chosen(other_key) {
-                    return Err(Failure::failed("CONFIG_INVALID", message).hint("Give each its own port"));
+                    return Err(Failure::failed("CONFIG_INVALID", message).hint("Use a different port for each"));
                 }
                 warnings.push(message);
             }
@@ -207,6 +210,6 @@ fn expired_certificates(config: &Config) -> impl Iterator<Item = String> {
         let ends = certificate_ends(chain.first()?)?;
         let now = format::now();
         let when = format::relative_time(ends, now);
-        (ends < now).then(|| format!("{section}.certificate expired {when}, so clients refuse it"))
+        (ends < now).then(|| format!("{section}.certificate expired {when}, so clients will reject it"))
     })
 }

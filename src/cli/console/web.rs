@@ -64,8 +64,7 @@ fn open_own(context: &Context) -> Result<Output, Failure> {
     let operator_url = format!("{url}/#key={key}");
     let hours = LIFETIME.as_secs() / 3_600;
     let human = format!(
-        "The console is at {operator_url}\n\
-         Whoever has this address acts as {user}, for {hours} hours or until the node stops."
+        "Console: {operator_url}\nAnyone with this URL can act as {user} for {hours} hours, or until the node stops."
     );
     let output = Output::new(json!({ "url": url, "operator_url": operator_url }), human);
     if context.global.json {
@@ -87,8 +86,8 @@ fn refuse_foreign_listener(address: SocketAddr, data: &Path) -> Result<(), Failu
     if users.iter().all(|user| [0, node_user].contains(user)) {
         return Ok(());
     }
-    Err(Failure::refused("CONSOLE_OFF", format!("another user of this host listens on the port of {address}"))
-        .hint("Stop that program, or set another address in console.listen. Then reload the node"))
+    Err(Failure::refused("CONSOLE_OFF", format!("the port of {address} is in use by another user on this host"))
+        .hint("Stop that program or change console.listen, and then reload the node"))
 }
 
 async fn serve_from_afar(context: &Context, hosts: &Hosts) -> Result<Output, Failure> {
@@ -104,9 +103,9 @@ async fn serve_from_afar(context: &Context, hosts: &Hosts) -> Result<Output, Fai
     let Some(scheme @ ("http" | "https")) = login.greeting["scheme"].as_str() else {
         return Err(Failure::refused(
             "HOST_FORCES_COMMAND",
-            format!("{target} does not let this key open the console"),
+            format!("this SSH key is not allowed to open the console on {target}"),
         )
-        .hint("Use a key that has no command in authorized_keys"));
+        .hint("Use a key without a forced command in authorized_keys"));
     };
     let (tunnel, url) = listen(scheme).await?;
     drop(login);
@@ -115,9 +114,8 @@ async fn serve_from_afar(context: &Context, hosts: &Hosts) -> Result<Output, Fai
     let afar = Afar { client: context.client()?, flags: flags_for(hosts), user, node_url: url.clone() };
     let (key, serving) = afar.serve(listener);
     let operator_url = format!("{own_url}/#key={key}");
-    let human = format!(
-        "The console of {target} is at {operator_url}\nWhoever has this address acts as you, until you press Ctrl-C."
-    );
+    let human =
+        format!("Console for {target}: {operator_url}\nAnyone with this URL can act as you until you press Ctrl-C.");
     print(&Ok(Output::new(json!({ "url": url, "operator_url": operator_url }), human)), context.global.json);
     if !context.global.json {
         tokio::spawn(async move { browser::open(&operator_url).await });

@@ -90,7 +90,7 @@ impl Hosts {
         let saved = saved::named(text).map_err(|failure| match &*failure.code {
             "CONTEXT_UNKNOWN" => {
                 let hint = failure.hint.clone().unwrap_or_default();
-                failure.hint(format!("{hint}. For a single alias of ssh, write ssh://ALIAS"))
+                failure.hint(format!("{hint}. If you meant an SSH alias, write ssh://ALIAS"))
             }
             _ => failure,
         })?;
@@ -100,10 +100,10 @@ impl Hosts {
 
     fn only(self, word: &str) -> Result<Self, Failure> {
         let Some(target) = self.target_of(word) else {
-            let message = format!("the context has no host {word:?}, only {}", some(self.names()));
+            let message = format!("host {word:?} is not in the context, which contains {}", some(self.names()));
             let hint = self.saved.map_or_else(
-                || "Name one of them, or add its target to --context".to_owned(),
-                |saved| format!("Name one of them, or add it: postroad context add {} TARGET", saved.name),
+                || "Choose one of these hosts, or add its target to --context".to_owned(),
+                |saved| format!("Choose one of these hosts, or add it: postroad context add {} TARGET", saved.name),
             );
             return Err(Failure::not_found("HOST_NOT_IN_CONTEXT", message).hint(hint));
         };
@@ -118,8 +118,9 @@ impl Route {
         let hosts = match wish.context.as_deref().map(str::trim) {
             Some(THIS_HOST) => return Ok(Self::Local),
             Some(context) if wish.has_local_flag => {
-                let message = format!("--data and --config mean a node on this host, but the context is {context:?}");
-                return Err(Failure::usage(message).hint("Leave the flag out, or add --context localhost"));
+                let message =
+                    format!("--data and --config refer to a node on this host, but the context is {context:?}");
+                return Err(Failure::usage(message).hint("Omit the flag, or add --context localhost"));
             }
             Some(context) => Hosts::of(context)?,
             None => {

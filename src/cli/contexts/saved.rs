@@ -50,22 +50,23 @@ impl Saved {
     fn parse(name: &Name, text: &str) -> Result<Self, String> {
         let document: DocumentMut = text.parse().map_err(|error: toml_edit::TomlError| error.to_string())?;
         if let Some((key, _)) = document.iter().find(|(key, _)| !matches!(*key, "authority" | "hosts")) {
-            return Err(format!("the key {key:?} is unknown"));
+            return Err(format!("unknown key {key:?}"));
         }
         let mut hosts = Vec::new();
         for table in document.get("hosts").and_then(Item::as_array_of_tables).into_iter().flatten() {
-            let text = |key: &str| table.get(key).and_then(Item::as_str).ok_or_else(|| format!("a host has no {key}"));
+            let text =
+                |key: &str| table.get(key).and_then(Item::as_str).ok_or_else(|| format!("a host is missing {key}"));
             let target = text("target")?;
             let node = text("node")?;
             hosts.push(Host {
                 target: target.parse().map_err(|failure: Failure| failure.message)?,
-                node: node.parse().map_err(|_| format!("{node:?} is not a node's name"))?,
+                node: node.parse().map_err(|_| format!("{node:?} is not a valid node name"))?,
             });
         }
         if hosts.is_empty() {
             return Err("it has no [[hosts]]".to_owned());
         }
-        let authority = document.get("authority").map(|item| item.as_str().ok_or("authority is not a path in quotes"));
+        let authority = document.get("authority").map(|item| item.as_str().ok_or("authority must be a quoted path"));
         Ok(Self { name: name.clone(), hosts, authority: authority.transpose()?.map(PathBuf::from) })
     }
 
@@ -129,13 +130,13 @@ pub(crate) fn current() -> Result<Option<Name>, Failure> {
 
 /// Returns the context to use when a command does not specify one.
 pub(crate) fn chosen() -> Result<Name, Failure> {
-    current()?.ok_or_else(|| absent("there are several contexts, and none is the current one".to_owned()))
+    current()?.ok_or_else(|| absent("there are several contexts, but none is selected".to_owned()))
 }
 
 /// Reads the context with this name, and fails if it does not exist.
 pub(crate) fn named(text: &str) -> Result<Saved, Failure> {
     let found = text.parse().ok().map(|name| Saved::read(&name)).transpose()?.flatten();
-    found.ok_or_else(|| absent(format!("there is no context {text:?}")))
+    found.ok_or_else(|| absent(format!("context {text:?} not found")))
 }
 
 fn absent(message: String) -> Failure {
@@ -143,7 +144,7 @@ fn absent(message: String) -> Failure {
     Failure::not_found("CONTEXT_UNKNOWN", message).hint(if names.is_empty() {
         "Add one: postroad context add NAME TARGET".to_owned()
     } else {
-        format!("Choose among {}: postroad context use NAME", some(names.iter().map(Name::as_str)))
+        format!("Select one of {}: postroad context use NAME", some(names.iter().map(Name::as_str)))
     })
 }
 
@@ -161,7 +162,8 @@ pub(crate) fn directory() -> Result<PathBuf, Failure> {
     let variable = |name: &str| env::var_os(name).map(PathBuf::from).filter(|path| path.is_absolute());
     let above = variable("XDG_CONFIG_HOME").or_else(|| Some(variable("HOME")?.join(".config")));
     above.map(|above| above.join("postroad/contexts")).ok_or_else(|| {
-        Failure::failed("CONTEXT_FILE", "this user has no home directory for contexts").hint("Set XDG_CONFIG_HOME")
+        Failure::failed("CONTEXT_FILE", "cannot store contexts, because this user has no home directory")
+            .hint("Set XDG_CONFIG_HOME")
     })
 }
 
@@ -194,7 +196,7 @@ fn write(path: &Path, text: &str) -> Result<(), Failure> {
 
 fn unreadable(path: &Path, why: &str) -> Failure {
     Failure::failed("CONTEXT_FILE", format!("could not read {}: {}", path.display(), why.trim_end()))
-        .hint("Correct it, or remove it and run postroad context add")
+        .hint("Fix the file, or delete it and run postroad context add")
 }
 
 fn unwritable(path: &Path, error: &io::Error) -> Failure {

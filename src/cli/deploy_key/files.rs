@@ -38,7 +38,7 @@ pub(super) fn read(target: &Target) -> Result<Vec<KeyFile>, Failure> {
     let files: Option<Vec<KeyFile>> = output.lines().map(KeyFile::parse).collect();
     match files {
         Some(files) if !files.is_empty() => Ok(files),
-        _ => Err(not_edited("the host's answer is garbled")),
+        _ => Err(not_edited("the host's response is malformed")),
     }
 }
 
@@ -55,7 +55,7 @@ fn run(target: &Target, step: &[&str], input: &[u8]) -> Result<String, Failure> 
     let command = Command::from(target.command(&words)?);
     let ended = postroad_client::runtime()?.block_on(async { timeout(HOST_TIMEOUT, feed(command, input)).await });
     let Ok(ended) = ended else {
-        let message = format!("{target} did not answer within {} s", HOST_TIMEOUT.as_secs());
+        let message = format!("{target} did not respond within {} s", HOST_TIMEOUT.as_secs());
         let hint = format!("Check that this works: ssh {} true", shell_word(target.as_str()));
         return Err(Failure::timed_out(message).hint(hint));
     };
@@ -65,8 +65,11 @@ fn run(target: &Target, step: &[&str], input: &[u8]) -> Result<String, Failure> 
     }
     let stdout = String::from_utf8_lossy(&ended.stdout);
     let Some((_, rest)) = stdout.split_once(BEGINS) else {
-        return Err(Failure::refused("HOST_FORCES_COMMAND", format!("{target} does not let this login run commands"))
-            .hint("Log in with a key that has no command in authorized_keys"));
+        return Err(Failure::refused(
+            "HOST_FORCES_COMMAND",
+            format!("this login is not allowed to run commands on {target}"),
+        )
+        .hint("Log in with a key that has no forced command in authorized_keys"));
     };
     match rest.split_once(ENDS) {
         Some((output, _)) => Ok(output.to_owned()),
@@ -90,6 +93,6 @@ async fn feed(mut command: Command, input: &[u8]) -> io::Result<std::process::Ou
 }
 
 fn not_edited(why: &str) -> Failure {
-    Failure::failed("FILE_UNWRITABLE", format!("could not edit the login's authorized keys: {why}"))
-        .hint("Remove the cause, or edit the file on the host")
+    Failure::failed("FILE_UNWRITABLE", format!("could not edit authorized_keys: {why}"))
+        .hint("Fix the problem, or edit the file on the host manually")
 }

@@ -13,7 +13,7 @@ use super::{
 };
 use crate::cli::Context;
 
-const MAKE_A_KEY: &str = "Make a key only for deploys: ssh-keygen -t ed25519 -N '' -f ci";
+const MAKE_A_KEY: &str = "Create a separate key for deploys: ssh-keygen -t ed25519 -N '' -f ci";
 
 /// Installs the key with `grant`, or revokes it if `grant` is `None`.
 pub(super) fn apply(context: &Context, key: &str, grant: Option<&Grant<'_>>) -> Result<Report, Failure> {
@@ -22,7 +22,7 @@ pub(super) fn apply(context: &Context, key: &str, grant: Option<&Grant<'_>>) -> 
     if grant.is_some()
         && let Some(target) = targets.iter().find(|target| own_keys::is_offered_to(target, key))
     {
-        let message = format!("your ssh logs in to {target} with this key, so limiting it could lock you out");
+        let message = format!("restricting this key could lock you out, because you use it to log in to {target}");
         return Err(Failure::refused("NOT_ALLOWED", message).hint(MAKE_A_KEY));
     }
 
@@ -39,7 +39,7 @@ pub(super) fn apply(context: &Context, key: &str, grant: Option<&Grant<'_>>) -> 
             answering.push(target.clone());
             if !files.iter().any(|file| lines::find(&file.content, key).has_other_keys) {
                 warnings.push(format!(
-                    "{target} has no other key in ~/.ssh/authorized_keys, so check that its sshd reads that file"
+                    "{target} has no other key in ~/.ssh/authorized_keys. Check that its sshd reads that file"
                 ));
             }
         }
@@ -62,7 +62,7 @@ pub(super) fn apply(context: &Context, key: &str, grant: Option<&Grant<'_>>) -> 
     let without_login = match controls_without_login(context, &hosts, answering) {
         Ok(names) => Some(names),
         Err(failure) => {
-            warnings.push(format!("could not check that the context has every control node: {}", failure.message));
+            warnings.push(format!("could not check that the context includes every control node: {}", failure.message));
             None
         }
     };
@@ -71,11 +71,12 @@ pub(super) fn apply(context: &Context, key: &str, grant: Option<&Grant<'_>>) -> 
 
 fn targets(context: &Context) -> Result<Vec<Target>, Failure> {
     let Some(hosts) = context.route()?.hosts() else {
-        return Err(Failure::usage("--install and --revoke use the ssh logins of a context, and none is in use")
-            .hint("Add --context with a context's name, or with the control nodes: --context root@ams-1,root@fra-1"));
+        return Err(Failure::usage("--install and --revoke need a context, because they use its SSH logins").hint(
+            "Add --context with the name of a context, or list the control nodes: --context root@ams-1,root@fra-1",
+        ));
     };
     if hosts.named.is_some() {
-        return Err(Failure::usage("--install and --revoke concern every host of the context").hint("Leave --node out"));
+        return Err(Failure::usage("--install and --revoke apply to every host in the context").hint("Omit --node"));
     }
     Ok(hosts.targets())
 }
@@ -85,7 +86,8 @@ fn is_ordinary_key(files: &[KeyFile], key: &str) -> bool {
 }
 
 fn ordinary_key(is_install: bool) -> Failure {
-    let failure = Failure::refused("NOT_ALLOWED", "the key is an ordinary key of this login, so nothing was changed");
+    let failure =
+        Failure::refused("NOT_ALLOWED", "this key is already authorized as a regular login key; nothing was changed");
     if is_install {
         failure.hint(MAKE_A_KEY)
     } else {
@@ -131,12 +133,12 @@ fn controls_without_login(
     answering: Vec<Target>,
 ) -> Result<Vec<String>, Failure> {
     if answering.is_empty() {
-        return Err(Failure::unreachable("no host could be asked"));
+        return Err(Failure::unreachable("could not reach any host"));
     }
     let mut known = Vec::new();
     for host in hosts {
         let Some(node) = &host.node else {
-            return Err(Failure::unreachable(format!("the node on {} did not tell its name", host.target)));
+            return Err(Failure::unreachable(format!("the node on {} did not report its name", host.target)));
         };
         known.push(node.as_str());
     }

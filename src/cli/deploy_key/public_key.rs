@@ -11,8 +11,8 @@ const FILE_BYTES_MAX: u64 = 64 << 10;
 /// Returns the key type and the base64 data, separated by a space.
 pub(super) fn read(file: &Path) -> Result<String, Failure> {
     let invalid = |why: &dyn Display| {
-        Failure::usage(format!("{} is not the public half of an ssh key: {why}", file.display()))
-            .hint("Make a key with ssh-keygen -t ed25519 -N '' -f ci, and name ci.pub")
+        Failure::usage(format!("{} is not an SSH public key: {why}", file.display()))
+            .hint("Create a key with ssh-keygen -t ed25519 -N '' -f ci, and pass ci.pub")
     };
     let text = input::read_text(file, FILE_BYTES_MAX).map_err(|error| invalid(&error))?;
     parse(&text).map_err(|why| invalid(&why))
@@ -21,11 +21,11 @@ pub(super) fn read(file: &Path) -> Result<String, Failure> {
 /// Extracts the type and data of the file's only key, dropping its comment.
 fn parse(text: &str) -> Result<String, &'static str> {
     if text.contains("PRIVATE KEY") {
-        return Err("it is the private half");
+        return Err("it is a private key");
     }
     let lines: Vec<&str> =
         text.lines().map(str::trim).filter(|line| !line.is_empty() && !line.starts_with('#')).collect();
-    let [line] = lines[..] else { return Err("it must have one line with a key") };
+    let [line] = lines[..] else { return Err("it must contain exactly one key line") };
     let mut words = line.split_whitespace();
     let (kind, encoded) = words.next().zip(words.next()).ok_or("it has only one word")?;
     // The key data starts with the length-prefixed name of its type (RFC 4253, 6.6).
@@ -35,7 +35,7 @@ fn parse(text: &str) -> Result<String, &'static str> {
         Ok(bytes) if is_plain && bytes.starts_with(&named) && bytes.len() > named.len() => {
             Ok(format!("{kind} {encoded}"))
         }
-        _ => Err("its line does not begin with a type and a key of that type"),
+        _ => Err("it does not start with a key type followed by a key of that type"),
     }
 }
 

@@ -20,12 +20,12 @@ impl Outcome {
     /// Returns the JSON value and the human-readable text.
     const fn words(self) -> (&'static str, &'static str) {
         match self {
-            Self::Installed => ("installed", "the key is installed"),
-            Self::Replaced => ("replaced", "the key's line is replaced"),
-            Self::Unchanged => ("unchanged", "the key was installed already"),
-            Self::Skipped => ("skipped", "left as it was, since another host has the key as an ordinary key"),
-            Self::Revoked => ("revoked", "the key is revoked"),
-            Self::Absent => ("absent", "this login does not have the key"),
+            Self::Installed => ("installed", "key installed"),
+            Self::Replaced => ("replaced", "key entry replaced"),
+            Self::Unchanged => ("unchanged", "key already installed"),
+            Self::Skipped => ("skipped", "skipped, because another host has this key as a regular login key"),
+            Self::Revoked => ("revoked", "key revoked"),
+            Self::Absent => ("absent", "key not found for this login"),
         }
     }
 }
@@ -65,7 +65,7 @@ impl Report {
     pub(super) fn of_install(&self, data: Value) -> Output {
         let mut output = self.output(data);
         if output.exit.is_some() {
-            output.human.push_str("\nThe installation is not complete. Remove the causes, and run the command again.");
+            output.human.push_str("\nThe installation is incomplete. Fix the errors and run the command again.");
         }
         output
     }
@@ -74,12 +74,13 @@ impl Report {
     pub(super) fn of_revoke(&self) -> Output {
         let mut output = self.output(json!({}));
         if output.exit.is_some() {
-            output.human.push_str("\nThe key may still work. Remove the causes, and run the command again.");
+            output.human.push_str("\nThe key may still work. Fix the errors and run the command again.");
         } else if self.hosts.iter().all(|host| host.result == Ok(Outcome::Absent)) {
-            let warning = "no host had the key. Check that this is its file, and that CI logs in as the same users";
+            let warning = "the key was not found on any host. Check that this is the right file, and that CI logs in \
+                           as the same users";
             output.warnings.push(warning.to_owned());
         } else {
-            output.human.push_str("\nThe key's open ssh connections stay until you end them.");
+            output.human.push_str("\nExisting SSH connections that use this key stay open until you close them.");
         }
         output
     }
@@ -92,7 +93,7 @@ impl Report {
                 Some(name) => format!("Add it: postroad context add {name} TARGET"),
                 None => "Add its target to --context".to_owned(),
             };
-            lines.push(format!("{node}: the context has no login for this control node. {step}"));
+            lines.push(format!("{node}: this control node is not in the context. {step}"));
             exit = exit.or(Some(Kind::NotFound));
         }
         data["hosts"] = Value::Array(self.hosts.iter().map(HostReport::data).collect());

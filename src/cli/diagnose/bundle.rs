@@ -65,7 +65,8 @@ pub(super) fn write_without_node(context: &Context, path: &Path, mut failure: Fa
     if let Err(unwritten) = finish(context, path, bundle) {
         return unwritten;
     }
-    failure.message = format!("{}; the bundle {} has only what this host shows", failure.message, quoted_path(path));
+    failure.message =
+        format!("{}; the bundle {} contains only information from this host", failure.message, quoted_path(path));
     failure
 }
 
@@ -127,7 +128,7 @@ fn finish(context: &Context, path: &Path, mut bundle: Value) -> Result<(), Failu
     }
     create(path, format!("{bundle:#}\n").as_bytes()).map_err(|error| {
         Failure::failed("BUNDLE_UNWRITTEN", format!("cannot create {}: {error}", quoted_path(path)))
-            .hint("Name a file that does not exist yet, in a directory that you may write to")
+            .hint("Choose a new file in a writable directory")
     })
 }
 

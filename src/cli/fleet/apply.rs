@@ -60,7 +60,7 @@ fn id(text: &str) -> Result<String, String> {
     let is_id = id.len() == 2 * ID_BYTES && id.bytes().all(|digit| digit.is_ascii_hexdigit());
     is_id
         .then_some(id)
-        .ok_or_else(|| format!("an id has {} hexadecimal digits, as postroad plan prints it", 2 * ID_BYTES))
+        .ok_or_else(|| format!("expected {} hexadecimal digits, as printed by postroad plan", 2 * ID_BYTES))
 }
 
 impl Command {
@@ -76,8 +76,8 @@ impl Command {
             return Ok(output);
         }
         if let Some(reviewed) = self.plan.as_ref().filter(|reviewed| **reviewed != plan.id) {
-            let cause = format!("the cluster, the files or --prune are not as they were for the plan {reviewed}");
-            return Err(self.stale(&format!("{cause}, so nothing was changed")));
+            let cause = format!("the cluster, the files or --prune changed since plan {reviewed} was created");
+            return Err(self.stale(&format!("{cause}; nothing was applied")));
         }
         let progress = ProgressOutput::new(context.style, context.global.json);
         progress.line(&output.human);
@@ -88,9 +88,10 @@ impl Command {
         let declared = plan.files.resources().map(|(kind, name, _)| (kind, name.as_str()));
         let mut all = declared.chain(plan.changes.iter().map(|change| (change.kind, change.name.as_str())));
         if let Some((kind, name)) = all.find(|(kind, name)| before.stamp(*kind, name) != now.stamp(*kind, name)) {
-            return Err(
-                self.stale(&format!("somebody has changed {} meanwhile, so nothing was changed", kind.title(name)))
-            );
+            return Err(self.stale(&format!(
+                "{} was changed by someone else in the meantime; nothing was applied",
+                kind.title(name)
+            )));
         }
         let mut tally = Tally { plan: &plan, progress, output, applied: 0, failed: None, also_failed: Vec::new() };
         for stage in stages::find(&plan.changes) {
@@ -146,7 +147,7 @@ impl Command {
             let mut now = Configuration::default();
             now.read_part(&context.client()?, change.kind, &change.name)?;
             if now.stamp(change.kind, &change.name) != plan.cluster.configuration.stamp(change.kind, &change.name) {
-                return Err(self.stale("somebody has changed it meanwhile"));
+                return Err(self.stale("it was changed by someone else in the meantime"));
             }
         }
         Ok(())
@@ -224,16 +225,16 @@ impl Tally<'_> {
         };
         let change = &plan.changes[place];
         let source = plan.files.source(change.kind, &change.name).filter(|_| change.action != Action::Remove);
-        let mut rest = format!("{applied} of {} changes were made", plan.changes.len());
+        let mut rest = format!("{applied} of {} changes were applied", plan.changes.len());
         if !also_failed.is_empty() {
-            rest = format!("{rest}; also added, and not seen to run: {}", some(&also_failed));
+            rest = format!("{rest}; also added, but not confirmed to be running: {}", some(&also_failed));
         }
         match result {
             Ok(ended) => {
                 output.data["outcome"] = ended.data["outcome"].clone();
                 output.data["stopped_at"] = json!(place);
                 let file = source.map(|source| format!(" in {}", source.path.display())).unwrap_or_default();
-                let stop = format!("apply has stopped at {}{file}; {rest}. Run it again to go on", change.title());
+                let stop = format!("apply stopped at {}{file}; {rest}. Run it again to resume", change.title());
                 let human = format!("{}\n{}", printable_text(&ended), printable(&stop));
                 Ok(Output { human, exit: ended.exit, ..output })
             }
@@ -263,11 +264,11 @@ fn question(plan: &Plan) -> String {
 
 const fn past(change: &Change) -> &'static str {
     match (change.action, change.kind) {
-        (Action::Add, Kind::Acme) => "is on",
-        (Action::Remove, Kind::Acme) => "is off",
-        (Action::Remove, Kind::Setting) => "has its default",
-        (Action::Add, _) => "is added",
-        (Action::Change, _) => "is changed",
-        (Action::Remove, _) => "is removed",
+        (Action::Add, Kind::Acme) => "enabled",
+        (Action::Remove, Kind::Acme) => "disabled",
+        (Action::Remove, Kind::Setting) => "reset to its default",
+        (Action::Add, _) => "added",
+        (Action::Change, _) => "changed",
+        (Action::Remove, _) => "removed",
     }
 }

@@ -166,23 +166,28 @@ fn missing(files: &Files, cluster: &Cluster) -> Vec<ConfigError> {
                 _ => None,
             };
             if let Some(node) = said.node().filter(|node| nodes().all(|known| known != *node)) {
-                let step = closest_match(node, nodes())
-                    .map_or_else(|| format!("the nodes are {}", some(nodes())), |near| format!("did you mean {near}?"));
+                let step = closest_match(node, nodes()).map_or_else(
+                    || format!("available nodes: {}", some(nodes())),
+                    |near| format!("did you mean {near}?"),
+                );
                 lacks(format!("{} has no node {node}", cluster.name), step);
             } else if let Some(secret) =
                 secret.filter(|secret| cluster.secrets.iter().all(|known| known.as_str() != *secret))
             {
-                lacks(format!("the secret {secret} is not set"), format!("set it: postroad secret set {secret}"));
+                lacks(format!("secret {secret} is not set"), format!("set it: postroad secret set {secret}"));
             } else if said.flag == "compose" && !Path::new(&said.value).is_file() {
-                let step = "put the project there, with its .env and the files that it mounts; or name its place here";
-                lacks(format!("there is no file {}", said.value), step.to_owned());
+                let step =
+                    "copy the project there, including its .env and the files that it mounts, or correct the path here";
+                lacks(format!("file {} does not exist", said.value), step.to_owned());
             } else if said.flag == "adopted"
                 && let Ok(name) = said.value.parse::<Name>()
                 && files.workloads.contains_key(&name)
                 && !present.workloads.contains_key(&name)
             {
-                let message = format!("{name} was an adopted container, so its file lacks its variables and mounts");
-                let step = format!("start it, and run postroad workload adopt {name}; or do without: remove it here");
+                let message =
+                    format!("{name} was an adopted container, so its file does not include its variables and mounts");
+                let step =
+                    format!("start the container and run postroad workload adopt {name}, or remove it from this file");
                 lacks(message, step);
             }
         }
@@ -202,13 +207,16 @@ fn settings(source: &Source, cluster: &Cluster, errors: &mut Vec<ConfigError>) -
             let near = closest_match(name, all.keys().map(String::as_str));
             let step =
                 near.map_or_else(|| "see: postroad setting list".to_owned(), |near| format!("did you mean {near}?"));
-            wrong("there is no such setting", &step);
+            wrong("unknown setting", &step);
             continue;
         };
         match text.trim().parse().ok().filter(|value| (setting.min..=setting.max).contains(value)) {
             _ if seen.contains(&name) => wrong(&format!("{name} is set under both of its names"), "remove one"),
             None => {
-                wrong(&format!("it is {text}, must be from {} to {}", setting.min, setting.max), &setting.description);
+                wrong(
+                    &format!("must be between {} and {}, but is {text}", setting.min, setting.max),
+                    &setting.description,
+                );
             }
             Some(value) if value == setting.value => {}
             Some(value) => {
@@ -224,13 +232,13 @@ fn settings(source: &Source, cluster: &Cluster, errors: &mut Vec<ConfigError>) -
 fn acme(source: &Source, cluster: &Cluster) -> Result<Option<Change>, ConfigError> {
     let Some(said) = source.all("acme").next() else { return Ok(None) };
     if source.all("acme-agree-terms").next().is_none() {
-        let message = "the authority issues certificates only to those who agree to its terms";
-        return Err(source.error(Some(said), message, "read them, and add acme_agree_terms = true"));
+        let message = "the CA only issues certificates if you agree to its terms of service";
+        return Err(source.error(Some(said), message, "read the terms and add acme_agree_terms = true"));
     }
     let mut roots_base64 = Vec::new();
     for file in source.all("acme-ca") {
         let roots = pem::read_certificates(Path::new(&file.value)).map_err(|error| {
-            let step = "name a PEM file with the root certificate of the authority's server";
+            let step = "use a PEM file with the root certificate of the CA's server";
             source.error(Some(file), &format!("could not use {}: {error}", file.value), step)
         })?;
         roots_base64.extend(roots.iter().map(|root| BASE64.encode(root)));
@@ -241,7 +249,7 @@ fn acme(source: &Source, cluster: &Cluster) -> Result<Option<Change>, ConfigErro
         return Ok(None);
     }
     let mut lines = differing(&Vec::from_iter(before.cloned()), std::slice::from_ref(&directory));
-    lines.extend(before.map(|_| "! another authority replaces all certificates".to_owned()));
+    lines.extend(before.map(|_| "! changing the CA replaces all certificates".to_owned()));
     let unshown = roots_base64.concat();
     let work = Work::Acme(Some(CertificateEnable { directory, roots_base64, agree_terms: true }));
     Ok(Some(Change { unshown, ..Change::new(Kind::Acme, "", before.is_some(), lines, work) }))
@@ -367,9 +375,11 @@ fn workload(source: &Source, prepared: Prepared) -> Change {
     let is_defined = draft.definition_base64.is_some() && update.differences.is_empty();
     lines.extend(is_defined.then(|| "+ the definition in its Compose files".to_owned()));
     let moved = draft.mounts.changed.iter();
-    lines.extend(moved.map(|change| printable(&format!("! {change}; the old data stays, and is not copied")).into()));
+    lines.extend(moved.map(|change| printable(&format!("! {change}; the old data is kept, but not copied")).into()));
     lines.extend(
-        lines.is_empty().then(|| "~ what follows from the file and has no key, such as published ports".to_owned()),
+        lines
+            .is_empty()
+            .then(|| "~ settings derived from the file that have no key, such as published ports".to_owned()),
     );
     // Hash the Compose files instead of the definition. The definition contains the values of variables, which could be
     // brute-forced from its digest.
@@ -400,7 +410,7 @@ pub(super) fn surplus(files: &Files, cluster: &Cluster) -> Vec<Change> {
             Kind::Server => Work::Steps(vec![Step::RemoveServer(name.clone())]),
             _ => {
                 let data = needs::data(&present.workloads[name].spec);
-                lines.extend(data.iter().map(|data| format!("  its data stays: {data}")));
+                lines.extend(data.iter().map(|data| format!("  its data is kept: {data}")));
                 Work::NoWorkload(name.clone())
             }
         };
@@ -411,12 +421,12 @@ pub(super) fn surplus(files: &Files, cluster: &Cluster) -> Vec<Change> {
     let said = |flag| files.cluster.iter().flat_map(move |source| source.all(flag));
     for (name, setting) in present.settings.iter().filter(|(_, setting)| setting.value != setting.default) {
         if said("settings").all(|said| said.value.split('=').next().map(shown_name) != Some(name)) {
-            let lines = vec![format!("- {}", setting.value), format!("+ {}, its default", setting.default)];
+            let lines = vec![format!("- {}", setting.value), format!("+ {} (default)", setting.default)];
             changes.push(Change::removal(Kind::Setting, name, lines, Work::Setting(setting.default)));
         }
     }
     if present.acme.is_some() && said("acme").next().is_none() {
-        let lines = vec!["  the certificates stay in use, and are not renewed".to_owned()];
+        let lines = vec!["  existing certificates stay in use, but are no longer renewed".to_owned()];
         changes.push(Change::removal(Kind::Acme, "", lines, Work::Acme(None)));
     }
     changes

@@ -58,7 +58,9 @@ impl Cluster {
 
 /// Validates a name from a response, because it will be used as a file name.
 fn name(text: &str) -> Result<Name, Failure> {
-    text.parse().map_err(|_| Failure::failed("ANSWER_MALFORMED", format!("the node's answer has the name {text:?}")))
+    text.parse().map_err(|_| {
+        Failure::failed("ANSWER_MALFORMED", format!("the node's response contains the invalid name {text:?}"))
+    })
 }
 
 impl Configuration {

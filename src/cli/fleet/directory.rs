@@ -52,7 +52,7 @@ pub(super) fn located(source: &Source, failure: &Failure) -> ConfigError {
 
 fn unreadable(path: &Path, error: &io::Error) -> Failure {
     Failure::failed("CONFIG_UNREADABLE", printable(&format!("could not read {}: {error}", path.display())))
-        .hint("Mend that, or move it out of the fleet's directory")
+        .hint("Fix the problem, or move it out of the fleet directory")
 }
 
 /// Lists a folder's entries by name, skipping hidden files and editor lock files.
@@ -85,9 +85,12 @@ impl Files {
         }
         let path = quoted_path(directory);
         let (found, hint) = if directory.is_file() {
-            ("is a file", format!("Name the fleet's directory; or for one workload: postroad workload apply {path}"))
+            (
+                "is a file",
+                format!("Pass the fleet directory. To apply a single workload: postroad workload apply {path}"),
+            )
         } else {
-            ("has no files of a fleet", format!("Write them: postroad export {path}"))
+            ("contains no fleet files", format!("To create them: postroad export {path}"))
         };
         Err(Failure::failed("CONFIG_UNREADABLE", format!("{path} {found}")).hint(hint))
     }
@@ -112,7 +115,7 @@ impl Files {
                 let meant = closest_match(&lower, folders.iter().map(String::as_str));
                 let has_files = || listed(&path).is_ok_and(|all| all.iter().any(|(name, _)| is_toml(name)));
                 if let Some(meant) = meant.filter(|meant| !directory.join(meant).exists() && has_files()) {
-                    let message = format!("the folder {} is not read; did you mean {meant}?", path.display());
+                    let message = format!("directory {} would be ignored; did you mean {meant}?", path.display());
                     return Err(Failure::failed("CONFIG_INVALID", printable(&message)).hint("Rename it"));
                 }
             } else if is_toml(&name) {
@@ -131,7 +134,7 @@ impl Files {
     }
 
     fn warn(&mut self, path: &Path, why: &str) {
-        self.warnings.push(printable(&format!("{} is not read: {why}", path.display())).into_owned());
+        self.warnings.push(printable(&format!("ignoring {}: {why}", path.display())).into_owned());
     }
 
     /// Reads the files of one kind. Subfolders are ignored, so operators can use them for Compose projects and the
@@ -141,7 +144,7 @@ impl Files {
             if is_toml(&name) && !path.is_dir() {
                 errors.extend(self.take(kind, &path, &text(&path)?).err().unwrap_or_default());
             } else if name.to_lowercase().strip_suffix(".txt").is_some_and(is_toml) {
-                self.warn(&path, "an editor has added .txt to its name");
+                self.warn(&path, "its name ends in .txt, probably added by an editor");
             }
         }
         Ok(())
@@ -203,8 +206,8 @@ fn declare<T>(
 ) -> Result<(), Vec<ConfigError>> {
     let name = source.name.clone().expect("a file without a name has an error");
     if let Some((other, _)) = all.get(&name) {
-        let message = format!("{name} is also the name in {}", other.path.display());
-        let error = source.error(None, &message, "remove one of the files, or give it another name");
+        let message = format!("the name {name} is already used in {}", other.path.display());
+        let error = source.error(None, &message, "remove one of the files, or use a different name");
         return Err(vec![error]);
     }
     let value = read(&name, &source).map_err(|failure| vec![located(&source, &failure)])?;

@@ -86,23 +86,26 @@ impl Command {
         let new = paths(&export.new);
         let changed = paths(&export.changed);
         if !changed.is_empty() {
-            let what = format!("the cluster's values overwrite those that differ in {}", some(&changed));
+            let what = format!("values that differ from the cluster will be overwritten in {}", some(&changed));
             let path = quoted_path(directory);
-            let hint = format!("See what differs: postroad plan {path}. To take the cluster's values, add --yes");
+            let hint = format!(
+                "To see the differences: postroad plan {path}. To overwrite the files with the cluster's values, add \
+                 --yes"
+            );
             confirm(self.yes, &what).map_err(|failure| failure.hint(hint).details(json!({ "files": changed })))?;
         }
         for (path, text) in export.new.iter().chain(&export.changed) {
             store(path, text).map_err(|error| {
                 Failure::failed("FILE_UNWRITABLE", format!("could not write {}: {error}", path.display()))
-                    .hint("Mend that, and run this command again")
+                    .hint("Fix the problem and run this command again")
             })?;
         }
         let mut lines: Vec<String> = new.iter().map(|path| format!("wrote {path}")).collect();
         lines.extend(changed.iter().map(|path| format!("changed {path}")));
-        lines.extend((export.unchanged > 0).then(|| format!("{} needed no change", plural(export.unchanged, "file"))));
-        lines.push(format!("{} has the configuration of {}", directory.display(), cluster.name));
+        lines.extend((export.unchanged > 0).then(|| format!("{} unchanged", plural(export.unchanged, "file"))));
+        lines.push(format!("{} now contains the configuration of {}", directory.display(), cluster.name));
         let needed = needs.text();
-        lines.extend((!needed.is_empty()).then(|| format!("\nOn a new cluster, apply also needs this:\n{needed}")));
+        lines.extend((!needed.is_empty()).then(|| format!("\nTo apply it to a new cluster, you also need:\n{needed}")));
         let data = json!({ "cluster": cluster.name, "written": new, "changed": changed, "needs": needs.json() });
         Ok(Output::new(data, lines.join("\n")).warn(export.warnings))
     }
@@ -153,7 +156,8 @@ impl Export<'_> {
             let title = kind.title(name.as_str());
             let path = source.path.display();
             self.warnings.push(
-                printable(&format!("the cluster has no {title}; apply would add it, unless you delete {path}")).into(),
+                printable(&format!("{title} does not exist in the cluster. Delete {path}, or apply will add it"))
+                    .into(),
             );
         }
         let needs = Needs::of(cluster, std::mem::take(&mut self.nodes), &projects);
@@ -262,7 +266,7 @@ impl Export<'_> {
         // Parse the result, because the API accepts some values that flags and files do not.
         let mut read = Files::default();
         for error in read.take(kind, &path, &text).err().unwrap_or_default() {
-            self.warnings.push(format!("apply will refuse this until you change it: {error}"));
+            self.warnings.push(format!("apply will fail until you fix this: {error}"));
         }
         self.nodes
             .extend(read.sources().flat_map(|source| &source.said).filter_map(|said| said.node().map(str::to_owned)));
@@ -276,8 +280,8 @@ impl Export<'_> {
             return Ok(source.text.clone());
         }
         let text = write::edited(schema, &source.text, old, new).ok_or_else(|| {
-            Failure::failed("FILE_UNWRITABLE", format!("could not change the keys of {}", source.path.display()))
-                .hint("Move it away, and run this command again")
+            Failure::failed("FILE_UNWRITABLE", format!("could not update the keys in {}", source.path.display()))
+                .hint("Move the file away and run this command again")
         })?;
         let has_returns = fs::read(&source.path).is_ok_and(|bytes| bytes.contains(&b'\r'));
         self.changed.push((source.path.clone(), if has_returns { text.replace('\n', "\r\n") } else { text.clone() }));

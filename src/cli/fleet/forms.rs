@@ -73,17 +73,15 @@ pub(super) static CLUSTER: LazyLock<Form<()>> = LazyLock::new(|| {
     use options::Kind::{List, Paths, Switch, Text};
     let key = |flag, value_name, kind, help| Field::new(flag, value_name, kind, help, |()| Vec::new(), |(), _| Ok(()));
     let fields = [
-        key("acme", "URL", Text, "The directory of the authority from which the cluster orders certificates").check(
-            |url| {
-                let is_url = url.starts_with("https://");
-                is_url.then_some(()).ok_or_else(|| "give the URL of an ACME directory, with https://".to_owned())
-            },
-        ),
-        key("acme-agree-terms", "", Switch, "Whether you agree to the authority's terms of service"),
-        key("acme-ca", "FILE", Paths, "A PEM file with the root certificate of a private authority's server"),
-        key("adopted", "WORKLOAD", List, "The adopted containers, whose settings no file has")
+        key("acme", "URL", Text, "The ACME directory of the CA that issues the cluster's certificates").check(|url| {
+            let is_url = url.starts_with("https://");
+            is_url.then_some(()).ok_or_else(|| "expected the https:// URL of an ACME directory".to_owned())
+        }),
+        key("acme-agree-terms", "", Switch, "Whether you agree to the CA's terms of service"),
+        key("acme-ca", "FILE", Paths, "A PEM file with the root certificate of a private CA's server"),
+        key("adopted", "WORKLOAD", List, "Adopted containers, whose settings are not stored in any file")
             .check(|name| name.parse::<Name>().map(drop).map_err(|_| keys::Kind::Name.expected())),
-        key("settings", "NAME=VALUE", List, "The settings of postroad setting list"),
+        key("settings", "NAME=VALUE", List, "Cluster settings, as shown by postroad setting list"),
     ];
     Form::derived("cluster", false, &fields)
 });

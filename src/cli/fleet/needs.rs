@@ -79,12 +79,12 @@ impl Needs {
                     ));
                 }
                 let services = origin.services.iter();
-                needs
-                    .notes
-                    .extend(services.map(|service| format!("{name} runs the service {service}, whose profile is off")));
+                needs.notes.extend(
+                    services.map(|service| format!("{name} runs service {service}, whose profile is not enabled")),
+                );
             }
             if workload.status.as_ref().is_some_and(|status| !status.is_wanted()) {
-                needs.notes.insert(format!("{name} is stopped, and apply starts a workload that it adds"));
+                needs.notes.insert(format!("{name} is stopped, but apply will start it on a new cluster"));
             }
         }
         for (name, balancer) in &present.balancers {
@@ -95,9 +95,7 @@ impl Needs {
             needs.nodes.extend(table.balancers.iter().map(Name::to_string));
         }
         if present.acme.as_ref().is_some_and(|directory| !directory.contains(".api.letsencrypt.org/")) {
-            needs
-                .files
-                .insert(format!("ACME: the root certificate of a private authority, as acme_ca in {CLUSTER_FILE}"));
+            needs.files.insert(format!("ACME: the root certificate of the private CA, as acme_ca in {CLUSTER_FILE}"));
         }
         needs
     }
@@ -113,24 +111,25 @@ impl Needs {
             None => on_hosts.extend(spec.program.command.first().map(|path| format!("the program {path}"))),
             Some(containers) => {
                 let local = containers.images.values().filter(|image| image.upstream.is_none());
-                on_hosts.extend(local.map(|image| format!("the image {}, which no registry has", image.reference)));
+                on_hosts
+                    .extend(local.map(|image| format!("the image {}, which is not in any registry", image.reference)));
             }
         }
         self.hosts.extend(on_hosts.iter().map(|what| format!("{name}: {what}")));
         if is_adopted_container(spec) {
             self.notes.insert(format!(
-                "{name} is an adopted container, whose settings no file has. Start it as before, and run postroad \
-                 workload adopt {name} before apply"
+                "{name} is an adopted container, so its settings are not stored in any file. Before you apply, start \
+                 it as you did originally and run postroad workload adopt {name}"
             ));
         }
     }
 
     fn parts(&self) -> [(&'static str, &'static str, Vec<String>); 6] {
         [
-            ("nodes", "Nodes of these names", &self.nodes),
-            ("secrets", "Secrets, each by postroad secret set NAME", &self.secrets),
+            ("nodes", "Nodes with these names", &self.nodes),
+            ("secrets", "Secrets (set each with postroad secret set NAME)", &self.secrets),
             ("files", "Files in this directory", &self.files),
-            ("data", "Data, from your own backups; what is missing begins empty", &self.data),
+            ("data", "Data from your own backups (missing data starts out empty)", &self.data),
             ("hosts", "On the hosts", &self.hosts),
             ("notes", "Also", &self.notes),
         ]

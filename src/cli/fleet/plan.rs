@@ -68,7 +68,7 @@ impl Command {
         let mut human = plan.text(context.style);
         if !plan.changes.is_empty() {
             let apply = format!("postroad apply {}", self.scope.written());
-            human = format!("{human}\nTo apply exactly this: {apply} --plan {}", plan.id);
+            human = format!("{human}\nTo apply exactly this plan: {apply} --plan {}", plan.id);
             _ = context.exit.set(ExitCode::from(DIFFERS));
         }
         let of_workloads = plan.changes.iter().flat_map(|change| match &change.work {
@@ -99,8 +99,8 @@ impl Plan {
         let files = Files::read_to_apply(&scope.directory)?;
         let cluster = Cluster::read(&context.client()?)?;
         if let Some(doubt) = &cluster.doubt {
-            return Err(Failure::unreachable(format!("a plan needs the cluster's present state, and {doubt}"))
-                .hint("See what is wrong with the control nodes: postroad status"));
+            return Err(Failure::unreachable(format!("cannot plan without the cluster's current state: {doubt}"))
+                .hint("Check the control nodes: postroad status"));
         }
         let mut notes = Vec::new();
         let mut changes = changes::find(context, &files, &cluster, scope.build, &mut notes)?;
@@ -126,7 +126,8 @@ impl Plan {
 
     pub(super) fn warnings(&self) -> Vec<String> {
         let lacks_table = self.cluster.configuration.media.is_some() && self.files.media.is_none();
-        let media = lacks_table.then(|| format!("there is no {MEDIA_FILE}, and the cluster's media table stays"));
+        let media =
+            lacks_table.then(|| format!("{MEDIA_FILE} does not exist, so the cluster's media table is left unchanged"));
         self.files.warnings.iter().chain(&self.notes).cloned().chain(media).chain(self.warnings_of_outages()).collect()
     }
 
@@ -141,7 +142,7 @@ impl Plan {
                 && !self.changes.iter().chain(&self.kept).any(is_about_it)
             {
                 let reason = status.reason.as_deref().unwrap_or_default();
-                let warning = format!("workload {name} is as its file says, but was found down: {reason}");
+                let warning = format!("workload {name} matches its file, but is down: {reason}");
                 warnings.push(printable(&warning).into_owned());
             }
         }
@@ -176,7 +177,7 @@ impl Plan {
         lines.push(self.summary());
         if !self.kept.is_empty() {
             let kept = some(self.kept.iter().map(Change::title));
-            lines.push(format!("Not in the files, and kept unless you add --prune: {kept}"));
+            lines.push(format!("Not in the files (kept unless you add --prune): {kept}"));
         }
         lines.join("\n")
     }

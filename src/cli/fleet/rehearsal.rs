@@ -119,7 +119,7 @@ fn refusals(model: &mut Model, waiting: &[Change], files: &Files) -> Failure {
             files.sources().find_map(|source| Some((source, source.all("link").find(|said| names_it(&said.value))?)));
         let Some((source, said)) = user else { return failure };
         let message = format!("{} has no file, so --prune would remove it", change.title());
-        errors.push(source.error(Some(said), &message, "remove it here too, or give it a file"));
+        errors.push(source.error(Some(said), &message, "remove this reference too, or add a file for it"));
     }
     refusal(&errors)
 }

@@ -28,8 +28,8 @@ pub(super) fn run(context: &Context, name: &Name) -> Result<Output, Failure> {
     let Some(server) = page.servers.iter().find(|server| server.name == name.as_str()) else {
         let near = closest_match(name.as_str(), page.servers.iter().map(|server| server.name.as_str()));
         let near = near.map_or_else(String::new, |near| format!("; did you mean {near}?"));
-        return Err(Failure::not_found("SERVER_UNKNOWN", format!("there is no server {name}{near}"))
-            .hint("See them all: postroad health"));
+        return Err(Failure::not_found("SERVER_UNKNOWN", format!("server {name} not found{near}"))
+            .hint("To list the servers: postroad health"));
     };
     let mut data = json!({ "now": page.now, "judged_by": page.judged_by, "server": server });
     if let Some(age) = output.data.get("stale_seconds") {
@@ -54,16 +54,16 @@ pub(super) fn text(page: &Mesh, server: &ServerHealth, style: Style) -> String {
     }
     if let Some(node) = &server.node {
         // MH-26. `no_data` is only set after minutes of silence, so its absence does not prove that the node is up.
-        let silence = if server.no_data { ": no data, the agent does not answer" } else { "" };
+        let silence = if server.no_data { ": no data, because the agent is not responding" } else { "" };
         line("node", &format!("{node}{silence}"));
     }
     if let Some(host) = &server.host {
         line("host", &host_line(host));
     }
     match server.routes.as_slice() {
-        [] => line("routes", "none, so clients are not given this server"),
+        [] => line("routes", "none, so no clients are sent to this server"),
         routes if server.state <= ServerState::Blocked => {
-            line("routes", &format!("{}: clients are given other servers there meanwhile", routes.join(", ")));
+            line("routes", &format!("{}: clients are sent to other servers for now", routes.join(", ")));
         }
         routes => line("routes", &routes.join(", ")),
     }
@@ -81,9 +81,9 @@ pub(super) fn text(page: &Mesh, server: &ServerHealth, style: Style) -> String {
 /// Explains why there are no probe results to show.
 fn nobody(page: &Mesh, server: &ServerHealth) -> String {
     match (&page.judged_by, &server.address) {
-        (None, _) => "Only the leading control node has each node's probe results, and it did not answer",
+        (None, _) => "Probe results per node are unavailable, because the leader did not respond",
         (_, None) => "It has no address, so it is not probed",
-        (_, Some(_)) => "No node has probed it yet; the first probes come a few seconds after it is added",
+        (_, Some(_)) => "Not probed yet. Probing starts a few seconds after a server is added",
     }
     .to_owned()
 }
@@ -114,7 +114,7 @@ fn own(sight: &Sight, fresh: Duration) -> String {
     if age > fresh {
         return format!("no data for {}", duration(age));
     }
-    if sight.error.is_some() { "own check fails" } else { "runs" }.to_owned()
+    if sight.error.is_some() { "local check failing" } else { "runs" }.to_owned()
 }
 
 /// Summarizes a prober's result.
@@ -136,6 +136,6 @@ fn notes(now: WallTime, server: &ServerHealth) -> Vec<String> {
     let doubts = server.probers.iter().filter_map(doubt);
     let ends = server.probers.values().filter_map(|sight| sight.certificate_ends).min();
     let ends = ends.filter(|ends| ends.since(now) < CERTIFICATE_ENDS_SOON);
-    let ends = ends.map(|ends| format!("Its certificate expires {}: renew it", relative_time(ends, now)));
+    let ends = ends.map(|ends| format!("Its certificate expires {}. Renew it", relative_time(ends, now)));
     doubts.chain(ends).collect()
 }

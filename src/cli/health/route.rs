@@ -58,7 +58,7 @@ impl Command {
 fn list(context: &Context) -> Result<Output, Failure> {
     let (RouteList { routes }, mut output) = context.call(endpoint::ROUTE_LIST.request())?;
     output.human = if routes.is_empty() {
-        "no server has a route yet; give it one: postroad health server set NAME --route ROUTE".to_owned()
+        "no routes yet. To add a server to one: postroad health server set NAME --route ROUTE".to_owned()
     } else {
         table(&routes, &output).render_whole(context.style)
     };
@@ -80,9 +80,9 @@ fn table(routes: &BTreeMap<String, Vec<RouteServer>>, answer: &Output) -> Table 
 /// Describes the state of a server in a route.
 fn state(server: &RouteServer) -> String {
     match server.verdict {
-        Some(verdict) => format!("{}, and no server of the route is better", verdict.as_str()),
-        None if server.unreached => "marked: no prober reaches it".to_owned(),
-        None if server.marked => "marked: others are preferred".to_owned(),
+        Some(verdict) => format!("{}, but the route has no healthier server", verdict.as_str()),
+        None if server.unreached => "marked: no prober can reach it".to_owned(),
+        None if server.marked => "marked: other servers are preferred".to_owned(),
         None => "ok".to_owned(),
     }
 }

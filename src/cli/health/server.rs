@@ -110,10 +110,12 @@ impl Command {
 fn add(context: &Context, name: &Name, given: &Given) -> Result<Output, Failure> {
     let mut output = context.change(Wanted::Server(name, given))?;
     let server: Server = read(&output)?;
-    let mut lines = vec![format!("server {name} is added: {}", summary(&server.spec))];
+    let mut lines = vec![format!("added server {name}: {}", summary(&server.spec))];
     lines.extend(local_check(name, &server.spec));
     if server.spec.address.is_some() {
-        lines.push(format!("To see which nodes reach it, in a few seconds: postroad health explain {name}"));
+        lines.push(format!(
+            "To see which nodes can reach it, wait a few seconds and run: postroad health explain {name}"
+        ));
     }
     lines.push(format!("To undo: postroad health server remove {name} --yes"));
     output.human = lines.join("\n");
@@ -126,7 +128,8 @@ fn summary(spec: &ServerSpec) -> String {
         return "its node only probes other servers, and clients do not connect to it".to_owned();
     };
     let routes = server::routes(spec);
-    let routes = if routes.is_empty() { "it serves no route yet".to_owned() } else { format!("it serves {routes}") };
+    let routes =
+        if routes.is_empty() { "it is not in any route yet".to_owned() } else { format!("it serves {routes}") };
     let checker = if spec.checker { ", and its node is a checker" } else { "" };
     format!("other nodes probe {address} over {}, {routes}{checker}", spec.probe.protocol)
 }
@@ -135,11 +138,13 @@ fn summary(spec: &ServerSpec) -> String {
 fn local_check(name: &Name, spec: &ServerSpec) -> Option<String> {
     let node = spec.node.as_ref()?;
     Some(match (&spec.local, &spec.address) {
-        (Some(local), _) => format!(
-            "{node} checks the service itself at {local}; if it is elsewhere: postroad health server set {name} --local \
-             HOST:PORT"
-        ),
-        (None, Some(_)) => format!("{node} does not check the service itself"),
+        (Some(local), _) => {
+            format!(
+                "{node} checks the service locally at {local}. To use another address: postroad health server set \
+                 {name} --local HOST:PORT"
+            )
+        }
+        (None, Some(_)) => format!("{node} does not check the service locally"),
         (None, None) => return None,
     })
 }
@@ -154,7 +159,7 @@ fn set(context: &Context, name: &Name, given: &Given) -> Result<Output, Failure>
         format!("server {name} is unchanged: {}", summary(&server.spec))
     } else {
         let lines = [
-            Some(format!("server {name} is changed: {}", summary(&server.spec))),
+            Some(format!("updated server {name}: {}", summary(&server.spec))),
             local_check(name, &server.spec),
             Some(format!("To undo: postroad health server set {name}{}", flags(&server.spec, &before.spec))),
         ];
@@ -185,7 +190,7 @@ fn list(context: &Context) -> Result<Output, Failure> {
         ]);
     }
     output.human = if table.is_empty() {
-        "there is no server yet; add one: postroad health server add NAME --address HOST:PORT".to_owned()
+        "no servers yet. To add one: postroad health server add NAME --address HOST:PORT".to_owned()
     } else {
         table.render_whole(context.style)
     };
@@ -198,17 +203,17 @@ fn show(context: &Context, name: &Name) -> Result<Output, Failure> {
     for (label, text) in server::lines(&spec).into_iter().chain([("added", relative_time(made, now()))]) {
         lines.push(format!("  {label:<8} {text}"));
     }
-    lines.push(format!("Who reaches it: postroad health explain {name}"));
+    lines.push(format!("To see which nodes can reach it: postroad health explain {name}"));
     output.human = lines.join("\n");
     Ok(output)
 }
 
 fn remove(context: &Context, name: &Name, yes: bool) -> Result<Output, Failure> {
-    confirm(yes, &format!("server {name} is removed: clients of its routes no longer get it"))?;
+    confirm(yes, &format!("server {name} will be removed, and its routes will no longer send clients to it"))?;
     let mut output = context.change(Wanted::NoServer(name))?;
     let server: Server = read(&output)?;
     output.human = format!(
-        "server {name} is removed\nTo add it again: postroad health server add {name}{}",
+        "removed server {name}\nTo add it again: postroad health server add {name}{}",
         flags(&ServerSpec::default(), &server.spec)
     );
     Ok(output)

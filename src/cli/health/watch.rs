@@ -77,8 +77,8 @@ fn template(text: &str) -> Result<String, String> {
     let word = rest.split('{').skip(1).filter_map(|rest| rest.split_once('}')).map(|(word, _)| word);
     let mut words = word.filter(|word| !word.is_empty() && word.bytes().all(|byte| byte.is_ascii_lowercase()));
     match words.next() {
-        Some(word) => Err(format!("the template has no placeholder {{{word}}}; there are {}", FIELDS.join(", "))),
-        None if rest == text => Err(format!("every line would be the same; use one of {}", FIELDS.join(", "))),
+        Some(word) => Err(format!("unknown placeholder {{{word}}}; available placeholders: {}", FIELDS.join(", "))),
+        None if rest == text => Err(format!("the template needs at least one placeholder: {}", FIELDS.join(", "))),
         None => Ok(text.to_owned()),
     }
 }
@@ -120,7 +120,7 @@ impl Watch {
         loop {
             let was_silent = progress.silent.is_some();
             match self.ask(context, &client, &mut progress) {
-                Ok(()) if was_silent => warn("the node answers again"),
+                Ok(()) if was_silent => warn("the node is responding again"),
                 Ok(()) => {}
                 // Fail immediately on an unknown route. Later on, the route may briefly disappear, for example while a
                 // server is replaced.
@@ -129,7 +129,7 @@ impl Watch {
                 }
                 Err(failure) => {
                     if progress.silent.as_ref() != Some(&failure.message) {
-                        warn(&format!("{failure}. The last list stays in place, and the request is retried"));
+                        warn(&format!("{failure}. Keeping the last list and retrying"));
                     }
                     progress.silent = Some(failure.message);
                     sleep(ASK_AGAIN);
@@ -176,12 +176,12 @@ impl Watch {
         if is_stale && !progress.is_stale {
             warn(&printable(&output.warnings.join("; ")));
         } else if progress.is_stale && !is_stale {
-            warn("the verdicts on servers are current again");
+            warn("server health is up to date again");
         }
         progress.is_stale = is_stale;
         if newest.servers.is_empty() {
             // An empty route should not exist. Whatever the cause, clients keep their current list (MH-21).
-            return Err(Failure::failed("ROUTE_EMPTY", format!("the node knows no server of route {}", self.route)));
+            return Err(Failure::failed("ROUTE_EMPTY", format!("the node has no servers for route {}", self.route)));
         }
         if progress.newest.as_ref() != Some(&newest) {
             progress.newest = Some(newest);
@@ -211,8 +211,8 @@ fn said(route: &ServedRoute) -> String {
     let servers: Vec<String> =
         route.servers.iter().map(|server| format!("{} {}", server.name, server.address)).collect();
     let verdict = route.servers.iter().find_map(|server| server.verdict);
-    let verdict =
-        verdict.map_or_else(String::new, |verdict| format!(" ({}, but no other is better)", verdict.as_str()));
+    let verdict = verdict
+        .map_or_else(String::new, |verdict| format!(" ({}, but no other server is healthier)", verdict.as_str()));
     format!("{}: {}{verdict}", route.route, servers.join(", "))
 }
 
@@ -264,7 +264,7 @@ fn execute(command: &str, route: &ServedRoute, text: &str, timeout: Duration) ->
         let _ = kill_process_group(group, Signal::KILL);
     }
     let _ = child.wait();
-    Err(failed(format!("took longer than {} s and was killed", timeout.as_secs())))
+    Err(failed(format!("timed out after {} s and was killed", timeout.as_secs())))
 }
 
 #[cfg(test)]
@@ -303,8 +303,8 @@ mod tests {
         for good in ["{address}", "{\"at\": \"{host}\"}", "server {name} {address} check"] {
             assert_eq!(template(good), Ok(good.to_owned()));
         }
-        assert!(template("server {adress};").unwrap_err().contains("no placeholder {adress}"));
-        assert!(template("server").unwrap_err().contains("the same"));
+        assert!(template("server {adress};").unwrap_err().contains("unknown placeholder {adress}"));
+        assert!(template("server").unwrap_err().contains("at least one placeholder"));
     }
 
     #[test]

@@ -103,7 +103,7 @@ pub(crate) fn found(
             Err(Failure { kind: Kind::Refused, ..failure })
         }
         Some(result) => result,
-        None => Err(cut_off(format!("the host's command ended without a result ({status})"))),
+        None => Err(cut_off(format!("the command on the host exited without a result ({status})"))),
     }
 }
 
@@ -196,7 +196,7 @@ impl Found {
         let _ = io::stdin().lock().take(BACKUP_BYTES_MAX as u64).read_until(b'\n', &mut line);
         let (_, backup) = file::decode(&line, "the input")?;
         if !backup.state.authorities.iter().any(|known| self.is_authority(known)) {
-            return Err(Failure::usage("the backup is not of this authority's cluster"));
+            return Err(Failure::usage("the backup and the authority belong to different clusters"));
         }
         let restoring = Restoring { backup, name: self.name.clone(), off: self.off.iter().cloned().collect() };
         let certify = |keys: &ControlKeys, _| {
@@ -219,8 +219,8 @@ impl Found {
         let read = asked.and_then(|()| io::stdin().lock().take(BYTES_MAX).read_line(&mut line));
         let certificates = read.ok().and_then(|_| serde_json::from_str::<Certificates>(&line).ok());
         certificates.filter(|certificates| self.is_authority(&certificates.authority)).ok_or_else(|| {
-            Failure::usage("the authority's certificates did not arrive on standard input, and nothing was changed")
-                .hint("To create a cluster by hand: postroad init")
+            Failure::usage("did not receive the authority's certificates on standard input; nothing was changed")
+                .hint("To create a cluster manually: postroad init")
         })
     }
 }

@@ -43,7 +43,7 @@ impl Trial {
     pub(super) fn run(&self, context: &Context) -> Result<Output, Failure> {
         let name = segment(&self.name)?;
         if self.kill_relay {
-            let what = "all flows of this node over that relay stall for a moment";
+            let what = "all of this node's flows through that relay will stall briefly";
             confirm(self.yes, what)?;
         }
         let progress = ProgressOutput::new(context.style, context.global.json);
@@ -62,11 +62,13 @@ impl Trial {
         let throughput: Throughput = read(&part("throughput", "throughput", self.seconds)?)?;
         lines.push(describe_throughput(&throughput));
         if self.kill_relay {
-            let loss: RelayLoss = read(&part("relay-loss", "the relay dies", 5)?)?;
+            let loss: RelayLoss = read(&part("relay-loss", "relay failure", 5)?)?;
             lines.push(describe_relay_loss(&loss));
             lines.extend(picture(&loss).into_iter().map(|line| format!("               {line}")));
         }
-        lines.push("The test ends at the link's target node. It does not connect to the target itself.".to_owned());
+        lines.push(
+            "The test covers the path to the link's target node. It does not connect to the target service.".to_owned(),
+        );
         Ok(Output::new(Value::Object(data), lines.join("\n")).warn(warnings))
     }
 
@@ -106,12 +108,12 @@ impl Trial {
 }
 
 fn by(relay: Option<&str>) -> String {
-    relay.map_or_else(String::new, |relay| format!(" by {relay}"))
+    relay.map_or_else(String::new, |relay| format!(" via {relay}"))
 }
 
 fn describe_latency(latency: &Latency) -> String {
     format!(
-        "  latency      p50 {}, p99 {}, slowest {}: {} messages of 100 bytes, there and back{}",
+        "  latency      p50 {}, p99 {}, max {}: {} round trips of 100 bytes{}",
         milliseconds(latency.p50_us),
         milliseconds(latency.p99_us),
         milliseconds(latency.max_us),
@@ -132,11 +134,11 @@ fn describe_throughput(throughput: &Throughput) -> String {
 
 fn describe_relay_loss(loss: &RelayLoss) -> String {
     let went_on = loss.to.as_ref().map_or_else(
-        || "no other relay took over, so the flow waited for this one to return".to_owned(),
-        |to| format!("then it continued through {to}"),
+        || "no other relay took over, so the flow waited for this relay to recover".to_owned(),
+        |to| format!("then failed over to {to}"),
     );
     format!(
-        "  {} died{}longest wait {}, {went_on}; {} messages, none lost",
+        "  {} died{}longest stall {}, {went_on}; {} messages, none lost",
         loss.relay,
         " ".repeat(8_usize.saturating_sub(loss.relay.len()).max(2)),
         milliseconds(loss.stall_us),
@@ -160,7 +162,7 @@ fn picture(loss: &RelayLoss) -> Vec<String> {
     let place = (loss.loss_at as usize - from) / each;
     let duration = |messages: usize| messages as u64 * beat / 1_000;
     let after = duration(shown.len()).saturating_sub(duration(loss.loss_at as usize - from));
-    let mark = format!("{}^ it died; the picture ends {after} ms later", " ".repeat(place));
+    let mark = format!("{}^ relay died; the graph ends {after} ms later", " ".repeat(place));
     vec![bars, mark]
 }
 
@@ -199,7 +201,7 @@ mod tests {
     #[test]
     fn results_have_numbers_and_names() {
         let words = describe_relay_loss(&death(vec![1_000; 1_000]));
-        assert!(words.starts_with("  fra died     longest wait 61.0 ms, then it continued through ams"), "{words}");
+        assert!(words.starts_with("  fra died     longest stall 61.0 ms, then failed over to ams"), "{words}");
         let throughput = Throughput { bytes: 1_000_000_000, took_us: 4_000_000, relay: Some("fra".to_owned()) };
         assert!(describe_throughput(&throughput).contains("250.0 MB/s over one flow"));
     }

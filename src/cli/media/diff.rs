@@ -21,8 +21,8 @@ pub(super) fn table_changes(old: &Table, new: &Table) -> Vec<String> {
     let mut lines: Vec<_> =
         keys.filter_map(|((key, old), (_, new))| changed(key, &old.to_string(), &new.to_string())).collect();
     lines.extend(pairs(&old.relays, &new.relays).flat_map(|(name, old, new)| relay(name, old, new)));
-    lines.extend(placed("the pin of", &old.pins, &new.pins));
-    lines.extend(placed("the pin of the prefix", &old.prefix_pins, &new.prefix_pins));
+    lines.extend(placed("the pin for", &old.pins, &new.pins));
+    lines.extend(placed("the pin for prefix", &old.prefix_pins, &new.prefix_pins));
     lines
 }
 
@@ -56,10 +56,10 @@ fn or_unset(value: Option<impl ToString>) -> String {
 }
 
 fn relay(name: &Name, old: Option<&RelaySpec>, new: Option<&RelaySpec>) -> Vec<String> {
-    let Some(new) = new else { return vec![format!("media relay {name} is removed")] };
+    let Some(new) = new else { return vec![format!("media relay {name} removed")] };
     let Some(old) = old else {
         let set = relay_settings(new).into_iter().filter_map(|(key, value)| Some(format!("{key} {}", value?)));
-        return vec![format!("media relay {name} is new: {}", set.collect::<Vec<_>>().join(", "))];
+        return vec![format!("media relay {name} added: {}", set.collect::<Vec<_>>().join(", "))];
     };
     let keys = relay_settings(old).into_iter().zip(relay_settings(new));
     keys.filter_map(|((key, old), (_, new))| {
@@ -77,7 +77,7 @@ fn health(findings: &Findings, relay: &Name) -> String {
     match (findings.health.get(relay), findings.lost_by.get(relay)) {
         (Some(health), _) => {
             let successor =
-                health.successor.as_ref().map(|successor| format!(" in favour of {successor}")).unwrap_or_default();
+                health.successor.as_ref().map(|successor| format!(" in favor of {successor}")).unwrap_or_default();
             format!("{}{successor} ({})", health.state, health.reason)
         }
         (None, Some(by)) => format!("up (not for {})", by.iter().map(Name::as_str).collect::<Vec<_>>().join(", ")),
@@ -132,9 +132,9 @@ mod tests {
         let expected = [
             "hash_fields is 1, was 2",
             "media relay a: drain is true, was not set",
-            "media relay c is removed",
-            "media relay d is new: address \"d:1\"",
-            "the pin of news is b, was not set",
+            "media relay c removed",
+            "media relay d added: address \"d:1\"",
+            "the pin for news is b, was not set",
             "media relay b is down (no answer), was up",
         ];
         assert_eq!(changes(&before, &after), expected);

@@ -38,20 +38,17 @@ pub(super) fn run(context: &Context, request: &MediaPublish) -> Result<Output, F
     let previous = before.as_ref().map(|before| before.version);
     let before = before.unwrap_or_default();
     let Some(after) = after else {
-        let human = format!("Nothing changes: {} has this table already", before.version);
+        let human = format!("No changes: {} already contains this table", before.version);
         return Ok(Output { data: json!({ "changed": false, "version": previous }), human, ..output });
     };
     let changes = match previous {
         Some(_) => diff::table_changes(&before.table, &after.table),
-        None => vec![format!(
-            "the first table, with the media relays {}",
-            some(after.table.relays.keys().map(Name::as_str))
-        )],
+        None => vec![format!("initial table, with media relays {}", some(after.table.relays.keys().map(Name::as_str)))],
     };
     let moves = in_use.map(|in_use| diff::moves(&before, &after, &in_use));
     output.data = json!({ "changed": !request.dry_run, "before": previous, "changes": changes, "moves": moves });
     let heading = if request.dry_run {
-        "Nothing is published. These would be the changes".to_owned()
+        "Dry run, so nothing was published. The changes would be".to_owned()
     } else {
         format!("Published {}", after.version)
     };
@@ -60,10 +57,10 @@ pub(super) fn run(context: &Context, request: &MediaPublish) -> Result<Output, F
     output.warnings.extend(warnings(&before, &after, request.dry_run));
     if !request.dry_run {
         let Rollout { arrived, missing, problems } = Rollout::wait(context, &after);
-        lines.extend((!arrived.is_empty()).then(|| format!("In force on {}", some(arrived.iter().map(Name::as_str)))));
+        lines.extend((!arrived.is_empty()).then(|| format!("Active on {}", some(arrived.iter().map(Name::as_str)))));
         if !missing.is_empty() {
             let missing = some(missing.iter().map(Name::as_str));
-            output.warnings.push(format!("not reported by {missing} yet: postroad media status"));
+            output.warnings.push(format!("not yet confirmed by {missing}. To check: postroad media status"));
         }
         lines.extend(previous.map(|version| format!("To undo: postroad media restore {version} --reason TEXT")));
         output.warnings.extend(problems);
@@ -89,19 +86,22 @@ fn warnings(before: &MediaVersion, after: &MediaVersion, is_dry_run: bool) -> im
     let all = [
         (
             new.balancers.is_empty(),
-            "this table names no node to run a balancer: add some, such as balancers = [\"web-1\"]".to_owned(),
+            "this table lists no balancer nodes. Add at least one, such as balancers = [\"web-1\"]".to_owned(),
         ),
-        (!dropped.is_empty(), format!("with this table, new requests are refused on {dropped}")),
-        (is_dry_run && !untried.is_empty(), format!("no balancer has tried this address and certificate of {untried}")),
+        (!dropped.is_empty(), format!("with this table, new requests are rejected on {dropped}")),
+        (
+            is_dry_run && !untried.is_empty(),
+            format!("no balancer has tested the address and certificate of {untried} yet"),
+        ),
         (
             new.relays.values().all(|relay| relay.drain),
-            "all media relays are drained, so all keep their namespaces".to_owned(),
+            "draining has no effect, because all media relays are drained; they keep their namespaces".to_owned(),
         ),
         (
             !starred.is_empty(),
             format!(
-                "the * in {starred} is an ordinary character, not a wildcard; put prefixes under [prefix_pins], \
-                 without a *"
+                "the * in {starred} is a literal character, not a wildcard. List prefixes under [prefix_pins], \
+                 without the *"
             ),
         ),
     ];
@@ -112,7 +112,7 @@ fn warnings(before: &MediaVersion, after: &MediaVersion, is_dry_run: bool) -> im
 fn unreached(balancer: &Name, report: &BalancerReport) -> impl Iterator<Item = (Name, String)> {
     let down = report.relays.iter().filter(|(_, health)| health.state == RelayState::Down);
     down.map(move |(relay, health)| {
-        (relay.clone(), format!("{balancer} does not reach media relay {relay}: {}", health.reason))
+        (relay.clone(), format!("{balancer} cannot reach media relay {relay}: {}", health.reason))
     })
 }
 
@@ -122,11 +122,11 @@ fn of_leader(context: &Context) -> Option<AgentStatus> {
 
 fn describe_moves(context: &Context, moves: Option<&[Move]>, is_dry_run: bool) -> String {
     let verb = if is_dry_run { "would move" } else { "move" };
-    let Some(moves) = moves else { return format!("The leader has not said which namespaces {verb}") };
+    let Some(moves) = moves else { return format!("The leader did not report which namespaces {verb}") };
     if moves.is_empty() {
-        return format!("None of the namespaces that balancers report {verb}");
+        return format!("None of the namespaces reported by the balancers {verb}");
     }
-    let mut table = Table::new(["namespace", ">viewers", "from", "to", "why there"]);
+    let mut table = Table::new(["namespace", ">viewers", "from", "to", "reason"]);
     for Move { namespace, from, to, viewers, reason } in moves {
         let to = to.as_ref().map_or("none", Name::as_str);
         table.row([namespace.as_str(), &viewers.to_string(), from.as_str(), to, reason]);

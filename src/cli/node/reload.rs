@@ -48,15 +48,15 @@ pub(super) fn run(context: &Context, force: bool) -> Result<Output, Failure> {
                 match report.reload(tag) {
                     Some(reload) if reload.outcome == Outcome::UnderWay => failures = 0,
                     Some(reload) => return result(reload, &report, force),
-                    None => return Err(Failure::unreachable("the node was restarted during the reload")),
+                    None => return Err(Failure::unreachable("the node restarted during the reload")),
                 }
             }
             Err(failure) if failures == FAILURES_MAX => return Err(failure),
             Err(_) => failures += 1,
         }
     }
-    Err(Failure::timed_out(format!("the reload has not ended after {}", format::duration(TIMEOUT)))
-        .hint("It goes on; its outcome is shown by: postroad status --verbose"))
+    Err(Failure::timed_out(format!("the reload did not finish within {}", format::duration(TIMEOUT)))
+        .hint("The reload continues in the background. To see the result: postroad status --verbose"))
 }
 
 /// Rewords an error about an unreachable node. If the configuration was edited, the node may still be running in its
@@ -66,10 +66,11 @@ fn doubt_the_place(failure: Failure) -> Failure {
     if failure.kind != Kind::Unreachable {
         return failure;
     }
-    let message = format!("no node was reached where the configuration says ({})", failure.message);
-    Failure { message: message.replace("no node runs here: ", ""), ..failure }.hint(format!(
-        "A reload cannot apply a change of node.data or api.socket. Undo it, or stop the node and move its directory.\n\
-         If the node does not run: {start}"
+    let message = format!("could not reach a node at the configured socket ({})", failure.message);
+    Failure { message: message.replace("no node is running here: ", ""), ..failure }.hint(format!(
+        "A reload cannot change node.data or api.socket. Revert that change, or stop the node and move its \
+         directory.\n\
+         If the node is not running: {start}"
     ))
 }
 
@@ -88,19 +89,19 @@ fn result(reload: &Reload, report: &Report, force: bool) -> Result<Output, Failu
         }
         // An error code means that the new binary ran and reported the problem itself.
         Outcome::Refused => Failure::refused("RELOAD_REFUSED", message).hint(match reload.code {
-            Some(_) => "Correct that, and reload again. To check the configuration: postroad config check",
-            None => "Install a working program at that path, and reload again",
+            Some(_) => "Fix the problem and reload again. To check the configuration: postroad config check",
+            None => "Install a working binary at that path and reload again",
         }),
         Outcome::Deferred => Failure::failed("RELOAD_DEFERRED", message).hint(hint_after_deferral(reload, force)),
         _ => Failure::failed("RELOAD_ROLLED_BACK", message)
-            .hint("Correct that before the node is restarted, because a restart has nothing to go back to"),
+            .hint("Fix the problem before the node restarts, because a restart cannot roll back"),
     };
     Err(failure.details(data))
 }
 
 fn hint_after_deferral(reload: &Reload, force: bool) -> &'static str {
     if reload.reason.as_deref().is_some_and(|reason| reason.starts_with(Deferred::FULL_DISK)) {
-        "Make room, and reload again"
+        "Free up disk space and reload again"
     } else if force {
         "Try again"
     } else {
@@ -116,13 +117,13 @@ fn connections(reload: &Reload) -> String {
 fn ending(reload: &Reload) -> String {
     let reason = reload.reason.as_deref().unwrap_or_default();
     match reload.outcome {
-        Outcome::UnderWay => "is under way".to_owned(),
-        Outcome::Done => format!("is done, with {}", connections(reload)),
-        Outcome::Refreshed => "is done, and needed no new worker".to_owned(),
-        Outcome::Refused => format!("was refused, and nothing has changed: {reason}"),
-        Outcome::Deferred => format!("was deferred, and nothing has changed: {reason}"),
-        Outcome::RolledBack => format!("has failed, so the previous program and configuration run again: {reason}"),
-        Outcome::Unknown => format!("has ended in a way that this release does not know: {reason}"),
+        Outcome::UnderWay => "is in progress".to_owned(),
+        Outcome::Done => format!("succeeded, with {}", connections(reload)),
+        Outcome::Refreshed => "succeeded without replacing the worker".to_owned(),
+        Outcome::Refused => format!("was rejected, and nothing was changed: {reason}"),
+        Outcome::Deferred => format!("was deferred, and nothing was changed: {reason}"),
+        Outcome::RolledBack => format!("failed and was rolled back to the previous binary and configuration: {reason}"),
+        Outcome::Unknown => format!("ended with a result that this release does not recognize: {reason}"),
     }
 }
 
@@ -132,10 +133,13 @@ pub(in crate::cli) fn status_lines(report: &Report, now: WallTime) -> Vec<String
     let ago = |ms| format::relative_time(WallTime(ms), now);
     let mut lines = vec![
         format!("release {release}, worker {worker}, supervisor {supervisor}"),
-        format!("runs {}, because {why}", program.display()),
+        format!("running {}, because {why}", program.display()),
     ];
     if release != version() {
-        lines.push(format!("this command is release {}; the package or tarball of {release} replaces it", version()));
+        lines.push(format!(
+            "this command is release {}. To upgrade it, install the package or tarball of {release}",
+            version()
+        ));
     }
     lines.extend(report.warnings.iter().cloned());
     lines.extend(report.last_exit.iter().map(|exit| {

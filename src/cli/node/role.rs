@@ -78,7 +78,7 @@ pub(in crate::cli) fn change(
     authority: Option<&Authority>,
     tell: &dyn Fn(&str),
 ) -> Result<Output, Failure> {
-    let again = "Run the same command again to go on";
+    let again = "Run the same command again to resume";
     let mut step = None::<(String, Instant)>;
     let mut answered = Instant::now();
     loop {
@@ -95,7 +95,7 @@ pub(in crate::cli) fn change(
         let RoleProgress { node, id, role, waits_for, to_certify } = read(&output)?;
         let Some(waits_for) = waits_for else {
             output.human = match role {
-                Role::Control => format!("{node} is a control node, and votes"),
+                Role::Control => format!("{node} is a voting control node"),
                 Role::Relay => format!("{node} is a relay"),
                 Role::Node | Role::Operator => format!("{node} is a plain node"),
             };
@@ -108,7 +108,7 @@ pub(in crate::cli) fn change(
             }
             (Some(_), None) => {
                 output.human = format!(
-                    "{node} runs as a control node, and has no vote yet\n\
+                    "{node} is a control node, but cannot vote yet\n\
                      Next: postroad node role {node} control --authority FILE\n\
                      Or, on {node}: postroad control promote {node} --authority FILE"
                 );
@@ -118,7 +118,7 @@ pub(in crate::cli) fn change(
         }
         match &step {
             Some((known, since)) if *known == waits_for && since.elapsed() >= STEP_TIMEOUT => {
-                return Err(Failure::timed_out(format!("the change still waits for {waits_for}")).hint(again));
+                return Err(Failure::timed_out(format!("the role change is still waiting for {waits_for}")).hint(again));
             }
             Some((known, _)) if *known == waits_for => {}
             _ => {

@@ -58,7 +58,7 @@ fn check_candidate(loaded: &Loaded, launch: &Launch) -> Result<(), Failure> {
         && running != data
     {
         let message =
-            format!("node.data has changed from {} to {}, which takes a restart", running.display(), data.display());
+            format!("node.data changed from {} to {}, which requires a restart", running.display(), data.display());
         return Err(Failure::failed("CONFIG_INVALID", message));
     }
     config::start::check(loaded)?;

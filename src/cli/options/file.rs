@@ -203,7 +203,7 @@ impl Source {
 
     pub(in crate::cli) fn require(&mut self, key: &str, reason: &str) {
         if !self.has(key) && self.is_read {
-            let message = format!("{}.{key} is missing, and it is required", self.section);
+            let message = format!("the required key {}.{key} is missing", self.section);
             self.errors.push(ConfigError::new(self.heading(), message, reason.to_owned()));
         }
     }

@@ -46,8 +46,10 @@ pub(super) fn become_root(line: &[OsString]) -> Result<(), Failure> {
         Ok(program) => Command::new("sudo").args(["-n", "--"]).arg(program).args(line.iter().skip(1)).exec(),
         Err(error) => error,
     };
-    Err(Failure::unreachable(format!("only root reaches this host's node, and sudo could not be run: {error}"))
-        .hint("Log in as root, or install sudo"))
+    Err(Failure::unreachable(format!(
+        "connecting to this host's node requires root, and sudo could not be run: {error}"
+    ))
+    .hint("Log in as root, or install sudo"))
 }
 
 /// Returns the arguments without the program name and [`LOCAL_FLAGS`].
@@ -95,16 +97,17 @@ fn run_once(target: &Target, launch: &sudo::Launch, input: &str) -> Result<proce
     let stderr = after_mark(&ended.stderr).unwrap_or_else(|| ended.stderr.clone());
     match (target.lost(ended.status, &stderr), stdout) {
         (Some(lost), None) => Err(lost),
-        (Some(lost), Some(_)) => Err(lost.hint("The command may have succeeded: check before you try again")),
+        (Some(lost), Some(_)) => Err(lost.hint("The command may have succeeded. Check before you try again")),
         (None, Some(_)) if matches!(ended.status.code(), Some(126 | 127)) => {
             Err(Failure::unreachable(format!("could not run postroad on {target}: {}", last_words(&stderr)))
-                .hint("Install this release of postroad there, on the login's PATH"))
+                .hint("Install this release of postroad on that host, in the SSH user's PATH"))
         }
         (None, Some(stdout)) => Ok(process::Output { status: ended.status, stdout, stderr }),
-        (None, None) => {
-            Err(Failure::refused("HOST_FORCES_COMMAND", format!("{target} does not let this key run commands"))
-                .hint("Use a key that has no command in authorized_keys"))
-        }
+        (None, None) => Err(Failure::refused(
+            "HOST_FORCES_COMMAND",
+            format!("this SSH key is not allowed to run commands on {target}"),
+        )
+        .hint("Use a key without a forced command in authorized_keys")),
     }
 }
 

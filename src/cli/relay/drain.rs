@@ -51,21 +51,25 @@ impl Drain {
         if !other && !drains {
             confirm(
                 self.yes,
-                &format!("{name} is the only ready relay: until it is resumed, links open no new connections"),
+                &format!(
+                    "links will not accept new connections until {name} is resumed, because it is the only ready relay"
+                ),
             )?;
         }
         let (begun, mut output) = context.call(endpoint::RELAY_DRAIN.request(name))?;
         let undo = format!("To undo: postroad relay resume {name}");
         let progress = ProgressOutput::new(context.style, context.global.json);
         if begun.connected == Some(false) || self.no_wait {
-            let already = if begun.changed { "drains" } else { "was draining already" };
+            let already = if begun.changed { "is draining" } else { "was already draining" };
             output.human = format!(
-                "{name} {already}: new connections go elsewhere and open ones move\n{undo}\n\
-                 See its progress: postroad relay show {name}"
+                "{name} {already}: new connections use other relays, and open connections are moved\n\
+                 {undo}\n\
+                 To see its progress: postroad relay show {name}"
             );
             return Ok(output);
         }
-        progress.line(format!("{name} takes no new connections; its circuits and lanes move to other relays"));
+        progress
+            .line(format!("{name} no longer accepts new connections; moving its circuits and lanes to other relays"));
         let watched = self.watch(context, &progress, Watched::new(name, &before))?;
         let warnings = std::mem::take(&mut output.warnings);
         let data = json!({
@@ -178,7 +182,7 @@ impl Watched {
         let moved: u64 = self.moved.iter().map(|circuit| circuit.flows).sum();
         if !self.over {
             return format!(
-                "{} flows are left on {} after {seconds}; the drain continues\n\
+                "{} flows remain on {} after {seconds}; the drain continues\n\
                  To disconnect them: postroad relay force-disconnect {}",
                 self.left, self.name, self.name
             );
@@ -196,14 +200,14 @@ impl Watched {
 
 /// Formats a circuit, such as `web and db: 12 flows by par`.
 pub(super) fn pair(circuit: &CircuitLoad) -> String {
-    format!("{} by {}", flows(circuit), circuit.relay.as_deref().unwrap_or("no relay"))
+    format!("{} via {}", flows(circuit), circuit.relay.as_deref().unwrap_or("no relay"))
 }
 
 /// Formats a circuit that left the relay, such as `web and db: 12 flows moved to par`.
 fn moved(circuit: &CircuitLoad) -> String {
     match circuit.relay.as_deref() {
         Some(relay) => format!("{} moved to {relay}", flows(circuit)),
-        None => format!("{} left it, without another relay yet", flows(circuit)),
+        None => format!("{} left the relay, but no other relay has taken over yet", flows(circuit)),
     }
 }
 
@@ -218,15 +222,15 @@ pub(super) fn describe(drain: &DrainView, now: WallTime) -> String {
     let since = format::relative_time(drain.since, now);
     let over = drain.progress.as_ref().is_some_and(|progress| progress.phase == Phase::Over);
     let ends = if over {
-        "nothing is left".to_owned()
+        "complete".to_owned()
     } else {
-        format!("disconnects what is left {}", format::relative_time(drain.ends, now))
+        format!("remaining flows will be disconnected {}", format::relative_time(drain.ends, now))
     };
     let unheard = match drain.unheard.as_slice() {
         [] => String::new(),
         names => format!("; no report yet from {}", names.join(", ")),
     };
-    format!("  drain    began {since}, {ends}{unheard}")
+    format!("  drain    started {since}, {ends}{unheard}")
 }
 
 pub(super) fn resume(context: &Context, name: &str) -> Result<Output, Failure> {
@@ -234,21 +238,21 @@ pub(super) fn resume(context: &Context, name: &str) -> Result<Output, Failure> {
     output.human = if done.changed {
         format!("{name} is back in service\nTo undo: postroad relay drain {name}")
     } else {
-        format!("{name} was in service already")
+        format!("{name} is already in service")
     };
     Ok(output)
 }
 
 pub(super) fn disconnect(context: &Context, name: &str, yes: bool) -> Result<Output, Failure> {
-    confirm(yes, &format!("flows that could not leave {name} lose their relay at once"))?;
+    confirm(yes, &format!("flows that could not be moved off {name} will be disconnected from it immediately"))?;
     let (done, mut output) = context.call(endpoint::RELAY_DISCONNECT.request(segment(name)?))?;
     output.human = if done.changed {
         format!(
-            "{name} disconnects its remaining flows; this cannot be undone\n\
-             To use it again: postroad relay resume {name}"
+            "{name} is disconnecting its remaining flows, which cannot be undone\n\
+             To use the relay again: postroad relay resume {name}"
         )
     } else {
-        format!("{name} had disconnected its remaining flows already")
+        format!("{name} has already disconnected its remaining flows")
     };
     Ok(output)
 }
@@ -265,7 +269,7 @@ mod tests {
         circuit.flows = 1;
         assert_eq!(moved(&circuit), "web and db: 1 flow moved to ams");
         circuit.relay = None;
-        assert_eq!(moved(&circuit), "web and db: 1 flow left it, without another relay yet");
+        assert_eq!(moved(&circuit), "web and db: 1 flow left the relay, but no other relay has taken over yet");
     }
 
     #[test]

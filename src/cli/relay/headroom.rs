@@ -56,7 +56,7 @@ impl Test {
         };
         let test = headroom::test(&overview, &nodes, &bandwidth);
         let unheard = overview.cards.iter().filter(|card| self.from.is_empty() && card.current().is_none());
-        let unheard = unheard.map(|card| format!("{} does not answer, so it has measured nothing", card.name));
+        let unheard = unheard.map(|card| format!("no measurements from {}, because it is not responding", card.name));
         let output = Output::new(json!(test), describe(&test, bandwidth != Bandwidth::Unknown, context.style));
         Ok(Output { exit: (!test.passed).then_some(Kind::Failed), ..output }.warn(answer.warnings).warn(unheard))
     }
@@ -69,7 +69,7 @@ impl Test {
         let mut measured = BTreeMap::<String, MeasuredLoad>::new();
         for relay in &ready {
             let request = endpoint::RELAY_LOAD.with(segment(&relay.name)?, &body);
-            progress.progress(measured.len() as f64 / ready.len() as f64, &format!("loading {}", relay.name));
+            progress.progress(measured.len() as f64 / ready.len() as f64, &format!("load-testing {}", relay.name));
             let answer = context.call(request);
             progress.end_progress();
             measured.insert(relay.name.clone(), answer?.0);
@@ -77,9 +77,9 @@ impl Test {
         if measured.values().all(|load| load.bits_per_second.is_empty())
             && let Some((node, why)) = measured.values().find_map(|load| load.failures.first_key_value())
         {
-            let message = format!("no bandwidth was measured, because {node} could not send load: {why}");
+            let message = format!("could not measure the bandwidth, because {node} could not generate load: {why}");
             return Err(Failure::failed("LINK_TEST_FAILED", message)
-                .hint("Name nodes that are ends of a link, or give the figure with --bandwidth"));
+                .hint("Choose nodes that are part of a link, or specify the bandwidth with --bandwidth"));
         }
         Ok(Bandwidth::Measured(measured))
     }
@@ -87,14 +87,13 @@ impl Test {
     fn nodes<'a>(&self, overview: &'a Overview) -> Result<Vec<&'a NodeStats>, Failure> {
         for name in &self.from {
             let Some(card) = overview.cards.iter().find(|card| card.name == *name) else {
-                return Err(Failure::not_found(code::NODE_UNKNOWN, format!("there is no node {name:?}"))
-                    .hint("See them all: postroad node list"));
+                return Err(Failure::not_found(code::NODE_UNKNOWN, format!("node {name:?} not found"))
+                    .hint("To list the nodes: postroad node list"));
             };
             if card.current().is_none() {
-                let message = format!("{name} does not answer, so it cannot measure");
-                return Err(
-                    Failure::new(Kind::Unreachable, code::NODE_SILENT, message).hint("See why: postroad diagnose")
-                );
+                let message = format!("cannot measure from {name}, because it is not responding");
+                return Err(Failure::new(Kind::Unreachable, code::NODE_SILENT, message)
+                    .hint("To find the cause: postroad diagnose"));
             }
         }
         let chosen = overview.cards.iter().filter(|card| self.from.is_empty() || self.from.contains(&card.name));
@@ -130,15 +129,16 @@ fn describe(test: &PoolTest, knows_bandwidth: bool, style: Style) -> String {
         ]);
     }
     let verdict = match (test.passed, knows_bandwidth) {
-        (true, true) => style.good("Another relay could hold the nodes and the load of any one relay."),
+        (true, true) => style.good("If any one relay fails, another relay can take over its nodes and its load."),
         (true, false) => {
-            "Another relay could hold the nodes of any one relay. For the headroom, add --bandwidth or --load."
+            "If any one relay fails, another relay can take over its nodes. To check the headroom, add --bandwidth \
+             or --load."
                 .to_owned()
         }
-        (false, _) => style.bad("The pool could not carry the loss of each of its relays."),
+        (false, _) => style.bad("There is at least one relay whose loss the other relays could not absorb."),
     };
     let common = plural(test.largest_spread as u64, "ready relay");
-    let spread = format!("All of these nodes reach {common}, so a larger spread would add nothing.");
+    let spread = format!("All of these nodes can reach {common}, so a larger spread would have no effect.");
     let lines: Vec<String> = [verdict, spread].into_iter().chain(test.advice.iter().cloned()).collect();
     format!("{}{}", table.render_whole(style), lines.join("\n"))
 }

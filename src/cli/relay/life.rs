@@ -11,12 +11,12 @@ use crate::cli::{Context, confirm, contexts::forget_removed_node, segment};
 
 pub(super) fn remove(context: &Context, name: &str, yes: bool) -> Result<Output, Failure> {
     let request = endpoint::RELAY_REMOVE.request(segment(name)?);
-    confirm(yes, &format!("{name} is removed for good, and its certificates are revoked"))?;
+    confirm(yes, &format!("{name} will be permanently removed, and its certificates will be revoked"))?;
     let mut output = context.send(request)?;
     // RP-49
     output.human = format!(
-        "{name} is removed, and its certificates are revoked; this cannot be undone\n\
-         Its host keeps its service and its data. Stop the service there, and run: postroad leave --forget"
+        "permanently removed {name} and revoked its certificates\n\
+         The service and its data are still on the host. Stop the service there and run: postroad leave --forget"
     );
     Ok(output.warn(forget_removed_node(context, name)))
 }

@@ -86,8 +86,8 @@ impl Advice {
 
     /// Returns the hint for a machine that has neither a node nor a context.
     pub(crate) fn first_steps(&self) -> String {
-        let steps = "To create a cluster on your servers: postroad setup CLUSTER root@HOST. To use one that exists: \
-                     postroad context add NAME root@HOST";
+        let steps = "To create a cluster on your servers: postroad setup CLUSTER root@HOST. To use an existing \
+                     cluster: postroad context add NAME root@HOST";
         if self.service == Service::Roots {
             return format!("To reach this host's service, run the command with sudo. {steps}");
         }
@@ -96,7 +96,7 @@ impl Advice {
 
     /// Returns the next step for a lone control node. It points to `status`, which knows the remaining hosts.
     pub(crate) fn more_controls(&self) -> String {
-        format!("  {} status\n      says how to get back to three control nodes", self.postroad())
+        format!("  {} status\n      shows how to get back to three control nodes", self.postroad())
     }
 
     /// Returns the first entries for a list of next steps.

@@ -58,7 +58,7 @@ pub(super) fn run(context: &Context) -> Result<Output, Failure> {
         }
     };
     let human = member.as_ref().map_or_else(
-        || "this host belongs to no cluster".to_owned(),
+        || "this host does not belong to a cluster".to_owned(),
         |member: &Membership| format!("this host is {} of {}", member.name, member.cluster),
     );
     Ok(Output::new(json!({ "member": member }), human))

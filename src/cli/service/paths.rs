@@ -26,7 +26,7 @@ pub(super) fn failed(what: &str, path: &Path, error: &io::Error) -> Failure {
 pub(super) fn absolute(path: &Path) -> Result<PathBuf, Failure> {
     let mut found = PathBuf::new();
     for part in
-        std::path::absolute(path).map_err(|error| failed("make an absolute path of", path, &error))?.components()
+        std::path::absolute(path).map_err(|error| failed("resolve the absolute path of", path, &error))?.components()
     {
         if part == Component::ParentDir {
             found = found.canonicalize().unwrap_or(found);
@@ -36,7 +36,7 @@ pub(super) fn absolute(path: &Path) -> Result<PathBuf, Failure> {
         }
     }
     if found.to_str().is_none() {
-        let message = format!("{} is not UTF-8, which systemd requires", found.display());
+        let message = format!("{} is not valid UTF-8, which systemd requires", found.display());
         return Err(Failure::usage(message).hint("Rename it, or use a symbolic link to it"));
     }
     Ok(found)
@@ -56,7 +56,7 @@ pub(super) fn program() -> Result<PathBuf, Failure> {
     let called = if called.components().count() > 1 { Some(called) } else { search(&called) };
     match called.filter(|path| is_this_program(path)) {
         Some(path) => absolute(&path),
-        None => absolute(&env::current_exe().map_err(|error| failed("find this program", Path::new("."), &error))?),
+        None => absolute(&env::current_exe().map_err(|error| failed("locate this binary", Path::new("."), &error))?),
     }
 }
 

@@ -37,7 +37,7 @@ impl Plan {
     fn new(name: &str, user: &str, installed: &Installed) -> Result<Self, Failure> {
         let program = paths::program()?;
         if program.to_string_lossy().contains(|letter: char| letter.is_ascii_control() || "\"'\\".contains(letter)) {
-            let message = "systemd cannot run a program whose path has a quote, a backslash or a control character";
+            let message = "systemd cannot run a binary whose path contains a quote, a backslash or a control character";
             return Err(
                 Failure::failed("SERVICE_FAILED", message).hint("Copy it to /usr/local/bin, and run it from there")
             );
@@ -85,7 +85,7 @@ impl Plan {
             let own = plan.account.as_ref().map(|account| account.user.dir.join(".config/postroad/postroad.toml"));
             plan.warnings.extend(own.filter(|own| own.exists()).map(|own| {
                 format!(
-                    "the service does not read {}; to use it, install with --config {}",
+                    "the service does not read {}. To use that file, install with --config {}",
                     own.display(),
                     quoted(&own)
                 )
@@ -111,7 +111,7 @@ impl Plan {
         if std::env::var_os(PASSWORD_VARIABLE).is_some() && !environment_file.exists() {
             let file = environment_file.display();
             plan.warnings
-                .push(format!("the service does not get {PASSWORD_VARIABLE} from this shell: set it in {file}"));
+                .push(format!("the service does not inherit {PASSWORD_VARIABLE} from this shell. Set it in {file}"));
         }
         let unit = &mut plan.unit;
         unit.arguments = ["balancer", "database", "--config", &config.to_string_lossy()].map(str::to_owned).into();
@@ -144,13 +144,14 @@ impl Plan {
             }
             match &setting.origin {
                 Origin::Set(Location::Environment(_)) if setting.key.kind.is_secret() => self.warnings.push(format!(
-                    "{variable} is not written into the unit, which every user can read: set {key} in the file"
+                    "{variable} was not written to the unit, because all users can read the unit. Set {key} in the \
+                     configuration file"
                 )),
                 Origin::Set(Location::Environment(_)) => self.unit.environment.extend([(variable, value)]),
                 Origin::Set(Location::File { .. }) if is_relative => {
                     self.warnings.push(format!(
-                        "{key} would be another path for the service, so the unit overrides it with {value}. Write that \
-                         into the file, and install the unit again"
+                        "the unit overrides {key} with {value}, because the relative path would resolve differently \
+                         for the service. Put that value in the configuration file and reinstall the unit"
                     ));
                     self.unit.environment.insert(variable, value);
                 }
@@ -161,7 +162,7 @@ impl Plan {
         self.unit.runs_containers = loaded.config.workload.run && loaded.config.workload.engine.is_some();
         if self.unit.runs_containers && !self.unit.is_root() {
             let user = &self.unit.user;
-            self.warnings.push(format!("workload.engine is set, but {user} cannot run containers: add --user root"));
+            self.warnings.push(format!("workload.engine is set, but {user} cannot run containers. Add --user root"));
         }
         self.unit.command_key = super::unit::command_key(&loaded.config);
         loaded.config.balancers.values().try_for_each(|file| self.follow_balancer(&absolute(file)?))
@@ -197,7 +198,8 @@ impl Plan {
     }
 
     fn warn_of_unknown_needs(&mut self, why: &str) {
-        self.warnings.push(format!("the unit may not fit the configuration; fix this and install again: {why}"));
+        self.warnings
+            .push(format!("the unit may not match the configuration. Fix this error and reinstall the unit: {why}"));
     }
 
     fn write_beside(&mut self, file: &Path) {
@@ -241,15 +243,18 @@ impl Plan {
         let user = &unit.user;
         for directory in unit.writes.iter().filter(|directory| unit::nameable(directory) != *directory) {
             let above = unit::nameable(directory).display();
-            warnings.push(format!("a unit cannot name a path with a control character, so all of {above} is writable"));
+            warnings.push(format!(
+                "the service can write to all of {above}, because a unit cannot contain a path with a control character"
+            ));
         }
         if let Some(data) = data.as_ref().filter(|data| !data.exists()) {
             let data = data.display();
-            warnings.push(format!("there is no {data} yet: create or join a cluster before the service starts"));
+            warnings.push(format!("{data} does not exist yet. Create or join a cluster before you start the service"));
         }
         let Some(account) = account else {
-            warnings
-                .push(format!("the user {user} does not exist. Add it, and install again: useradd --system {user}"));
+            warnings.push(format!(
+                "user {user} does not exist. Create the user and reinstall the unit: useradd --system {user}"
+            ));
             return self;
         };
         let is_open = |path: &&Path| {
@@ -262,7 +267,10 @@ impl Plan {
             if let Some(open) = path.ancestors().find(is_open) {
                 let path = path.display();
                 let open = open.display();
-                warnings.push(format!("whoever may write to {open} could replace {path} and act as {user}: move it"));
+                warnings.push(format!(
+                    "anyone with write access to {open} could replace {path} and act as {user}. Move it to another \
+                     directory"
+                ));
             }
         }
         let is_foreign =
@@ -270,15 +278,16 @@ impl Plan {
         let foreign = data.as_ref().filter(is_foreign);
         if let Some(data) = foreign {
             let data = data.to_string_lossy();
-            warnings.push(format!("the data directory must belong to {user}: chown -R {user}: {}", quoted(&*data)));
+            warnings.push(format!("the data directory must be owned by {user}: chown -R {user}: {}", quoted(&*data)));
         }
         let reads = unit.reads.iter().map(|path| ("read", path, READ));
-        let writes = unit.writes.iter().filter(|path| Some(*path) != foreign).map(|path| ("write in", path, WRITE));
+        let writes = unit.writes.iter().filter(|path| Some(*path) != foreign).map(|path| ("write to", path, WRITE));
         for (what, path, wanted) in [("run", &unit.program, EXECUTE)].into_iter().chain(reads).chain(writes) {
             if let Some(obstacle) = account.obstacle(path, wanted) {
                 let path = path.display();
                 let obstacle = obstacle.display();
-                warnings.push(format!("{user} may not {what} {path}: change the owner or the mode of {obstacle}"));
+                warnings
+                    .push(format!("{user} cannot {what} {path}. Change the owner or the permissions of {obstacle}"));
             }
         }
         self

@@ -50,7 +50,7 @@ pub(super) fn run(ports: &[u16]) -> Result<Output, Failure> {
     // Ignore write errors. If nobody is reading, no probes will arrive either.
     let _ = writeln!(io::stdout(), "\n{LISTENING}");
     let probes = lines.recv_timeout(LIFETIME).ok().and_then(|line| serde_json::from_str::<Vec<Probe>>(&line).ok());
-    let probes = probes.ok_or_else(|| Failure::usage("no list of addresses arrived on standard input"))?;
+    let probes = probes.ok_or_else(|| Failure::usage("did not receive a list of addresses on standard input"))?;
     let reached: Vec<Reached> = thread::scope(|scope| {
         let tries: Vec<_> = probes.iter().map(|probe| scope.spawn(move || reach(probe))).collect();
         tries.into_iter().map(|thread| thread.join().unwrap_or_default()).collect()

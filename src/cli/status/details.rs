@@ -45,7 +45,7 @@ pub(super) fn services(status: &Status, is_verbose: bool) -> Vec<Line> {
         let cluster = backups.cluster.summary();
         lines.push((
             "backups",
-            format!("every night at {} UTC to {}; the cluster: {cluster}", backups.at, backups.location),
+            format!("every night at {} UTC to {}; cluster state: {cluster}", backups.at, backups.location),
         ));
     }
     lines.extend(status.update.iter().map(|summary| ("update", summary.clone())));
@@ -67,7 +67,7 @@ pub(super) fn internals(status: &Status) -> Vec<Line> {
     if status.flows.lanes.are_used() {
         lines.push(("lanes", lanes::summary(&status.flows.lanes)));
         for [peer, relay, state] in lanes::rows(&status.flows.lanes) {
-            lines.push(("", format!("{peer} by {relay}: {state}")));
+            lines.push(("", format!("{peer} via {relay}: {state}")));
         }
     }
     if let Some(relay) = &status.relay_service {
@@ -103,11 +103,11 @@ fn control_line(control: &ControlView, now: WallTime) -> String {
     let voters = control.voters().count();
     let there = control.voters().filter(|member| member.live != Some(false)).count();
     let learners = control.members.len() - voters;
-    let learners = if learners == 0 { String::new() } else { format!(", {learners} without a vote") };
+    let learners = if learners == 0 { String::new() } else { format!(", {learners} non-voting") };
     let leader = match control.leader {
         Some(leader) => {
             let duration = format::duration(now.since(control.leads_since));
-            let cause = control.cause.as_ref().map_or_else(String::new, |cause| format!(", since {cause}"));
+            let cause = control.cause.as_ref().map_or_else(String::new, |cause| format!(", because {cause}"));
             format!("leader {} (term {}, for {duration}{cause})", name(control, leader), control.term)
         }
         None => format!("no leader (term {})", control.term),
@@ -115,7 +115,7 @@ fn control_line(control: &ControlView, now: WallTime) -> String {
     let slowest = control.slowest().map_or_else(String::new, |member| {
         let behind = member.lag_entries.unwrap_or_default();
         let behind = if behind == 0 { String::new() } else { format!(", {behind} entries behind") };
-        format!(", slowest follower {} answered {} ms ago{behind}", member.name, member.silent_ms.unwrap_or_default())
+        format!(", slowest follower {} responded {} ms ago{behind}", member.name, member.silent_ms.unwrap_or_default())
     });
     let log = format::count(control.log);
     // Only the leader knows which voters are reachable.
@@ -146,7 +146,7 @@ fn relays_line(status: &Status) -> String {
             parts.push(format!("{count} {} ({})", state.as_str(), names.take(3).collect::<Vec<_>>().join(", ")));
         }
     }
-    format!("{} · {} independent, {} off the control nodes", parts.join(", "), relays.independent, relays.off_control)
+    format!("{} · {} independent, {} not on control nodes", parts.join(", "), relays.independent, relays.off_control)
 }
 
 fn links_line(status: &Status) -> String {
@@ -156,10 +156,10 @@ fn links_line(status: &Status) -> String {
     };
     // The most frequent error code is more useful than a count.
     let reasons = status.flows.refused_by_reason.values().flatten().max_by_key(|(_, count)| **count);
-    let max = reasons.map_or_else(String::new, |(code, _)| format!(", most for {code}"));
+    let max = reasons.map_or_else(String::new, |(code, _)| format!(", mostly {code}"));
     let refused = match status.flows.refused {
         0 => String::new(),
-        refused => format!(" · {refused} refused on {}{max}", status.node.name),
+        refused => format!(" · {refused} rejected on {}{max}", status.node.name),
     };
     format!("{} · {flows}{refused}", status.link_count)
 }
@@ -167,7 +167,7 @@ fn links_line(status: &Status) -> String {
 fn link_line(link: &postroad_actors::relays::status::Link, node: &Name) -> String {
     let end = match (&link.listen, &link.target_address) {
         (Some(listen), _) => {
-            let how = link.listener.as_deref().unwrap_or("not up");
+            let how = link.listener.as_deref().unwrap_or("not listening");
             format!("{listen} on {node} ({how}) to {}", link.target_name)
         }
         (None, Some(address)) => {
@@ -180,7 +180,7 @@ fn link_line(link: &postroad_actors::relays::status::Link, node: &Name) -> Strin
     let by = link
         .flows_by_relay
         .iter()
-        .map(|(relay, count)| format!("{count} by {}", if relay.is_empty() { "no relay" } else { relay }));
+        .map(|(relay, count)| format!("{count} via {}", if relay.is_empty() { "no relay" } else { relay }));
     let by = by.collect::<Vec<_>>().join(", ");
     let by = if by.is_empty() { String::new() } else { format!(" ({by})") };
     format!("{}: {end} · {}{by}", link.name, plural(link.flows, "flow"))
@@ -208,7 +208,7 @@ fn balancer_line(balancer: &BalancerRoleStatus) -> String {
     let open: u64 = status.nodes.iter().map(|node| node.open.rw + node.open.ro).sum();
     let writes = match &status.primary {
         Some(primary) => format!("writes go to {primary}"),
-        None => "writes are refused".to_owned(),
+        None => "writes are rejected".to_owned(),
     };
     format!(
         "{name}: {} · {writes} · {healthy} of {} nodes · {}",
@@ -228,7 +228,7 @@ fn circuit_line(circuit: &postroad_actors::relays::status::Circuit) -> String {
     let usable = plural(circuit.channels.iter().filter(|channel| channel.candidate).count() as u64, "usable relay");
     let flows = plural(circuit.flows, "flow");
     let opens = &circuit.takes_flows;
-    format!("circuit to {} by {relay}{why}, {flows}, {usable}{moves}; {opens}", circuit.peer_name)
+    format!("circuit to {} via {relay}{why}, {flows}, {usable}{moves}; {opens}", circuit.peer_name)
 }
 
 fn sessions_line(status: &Status) -> String {
@@ -258,7 +258,7 @@ fn watch_line(status: &Status) -> String {
     let renews = format::relative_time(watch.certificate_renews, status.now);
     let lease = watch.lease_ends.map_or_else(
         || "no policy yet".to_owned(),
-        |ends| format!("policy lease ends {}", format::relative_time(ends, status.now)),
+        |ends| format!("policy lease expires {}", format::relative_time(ends, status.now)),
     );
     let restarts = match status.actors.restarts {
         0 => String::new(),

@@ -42,7 +42,7 @@ pub(super) struct Follow {
 
 fn run_of(output: &Output) -> Result<RunStatus, Failure> {
     let status: UpdateStatus = read(output)?;
-    status.run.ok_or_else(|| Failure::unreachable("this node has not heard of the update yet").hint(FOLLOW_AGAIN))
+    status.run.ok_or_else(|| Failure::unreachable("the update has not reached this node yet").hint(FOLLOW_AGAIN))
 }
 
 /// Sets a response's text to the state of its update and the next steps.
@@ -85,7 +85,7 @@ impl Follow {
             let answer = client.fetch(&endpoint::UPDATE_PAGE.request()).await;
             match answer.and_then(|answer| Ok((run_of(&answer)?, answer))) {
                 Ok((next, _)) if next.id > run.id => {
-                    let message = format!("the {} has taken the place of the {}", next.title(), run.title());
+                    let message = format!("the {} superseded the {}", next.title(), run.title());
                     return Err(Failure::failed("UPDATE_STOPPED", message).hint(FOLLOW_AGAIN));
                 }
                 // A control node that has just started may not have applied the newest entries yet.
@@ -119,7 +119,7 @@ fn outcome(output: Output) -> Result<Output, Failure> {
         }
         RunState::Paused | RunState::Abandoned => Failure::failed("UPDATE_STOPPED", format!("the {}", run.summary())),
     };
-    let hint = run.advice().unwrap_or_else(|| "To see each node: postroad update status".to_owned());
+    let hint = run.advice().unwrap_or_else(|| "To see the status of each node: postroad update status".to_owned());
     Err(failure.hint(hint).details(json!({ "run": run })))
 }
 
@@ -155,15 +155,15 @@ fn counts(run: &RunStatus) -> String {
 fn activity(node: &NodeStep) -> String {
     let goal = &node.goal;
     match node.phase {
-        Phase::Waiting => "waits for its turn".to_owned(),
-        Phase::Preparing => format!("prepares {goal}"),
-        Phase::Held => "is held".to_owned(),
-        Phase::Draining => "moves its flows to other relays".to_owned(),
-        Phase::Replacing => format!("hands over to {goal}"),
-        Phase::Rejoining => "returns to service".to_owned(),
-        Phase::Observing => "is observed before other nodes follow".to_owned(),
-        Phase::Done | Phase::Unobserved => format!("runs {goal}"),
-        Phase::Absent | Phase::Skipped => "is skipped".to_owned(),
-        Phase::Failed => "has failed".to_owned(),
+        Phase::Waiting => "is waiting for its turn".to_owned(),
+        Phase::Preparing => format!("is preparing {goal}"),
+        Phase::Held => "is on hold".to_owned(),
+        Phase::Draining => "is moving its flows to other relays".to_owned(),
+        Phase::Replacing => format!("is handing over to {goal}"),
+        Phase::Rejoining => "is returning to service".to_owned(),
+        Phase::Observing => "is under observation before the other nodes are updated".to_owned(),
+        Phase::Done | Phase::Unobserved => format!("is running {goal}"),
+        Phase::Absent | Phase::Skipped => "was skipped".to_owned(),
+        Phase::Failed => "failed".to_owned(),
     }
 }

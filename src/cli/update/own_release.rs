@@ -77,7 +77,7 @@ impl OwnRelease {
             plan.nodes.iter().find(|planned| planned.name.as_str() == node && planned.action == PlannedAction::Skip);
         let Some(skipped) = skipped else { return Ok(()) };
         let reason = skipped.reason.as_deref().unwrap_or_default();
-        Err(Failure::failed("UPDATE_FAILED", format!("{node} would not install the release: {reason}")))
+        Err(Failure::failed("UPDATE_FAILED", format!("{node} cannot install the release: {reason}")))
     }
 
     /// Starts the update, and follows it until it finishes. The context must use control nodes that trust the key.

@@ -22,7 +22,7 @@ use serde_json::json;
 use super::upload::{self, about};
 use crate::cli::{context::Context, passphrase};
 
-const PROMPT: &str = "Passphrase of the signing key: ";
+const PROMPT: &str = "Signing key passphrase: ";
 
 #[derive(Debug, Subcommand)]
 #[allow(clippy::doc_markdown, reason = "people read these as help, where backticks are noise")]
@@ -75,7 +75,7 @@ impl Verb {
             Self::Verify { archive } => verify(context, archive),
             Self::Describe => {
                 let description = archive::describe_own_program(crate::version::version()).map_err(|error| {
-                    Failure::failed("RELEASE_UNREADABLE", format!("could not read this program's file: {error}"))
+                    Failure::failed("RELEASE_UNREADABLE", format!("could not read this binary: {error}"))
                 })?;
                 Ok(Output::new(json!(description), format!("{:#}", json!(description))))
             }
@@ -105,7 +105,9 @@ fn write_new(path: &Path, mode: u32, text: &str) -> Result<(), Failure> {
 fn keygen(secret: &Path, passphrase_file: Option<&Path>, is_plain: bool) -> Result<Output, Failure> {
     let public = secret.with_extension("pub");
     if public == secret {
-        return Err(Failure::usage("the secret key's file may not end in .pub, which is the public key's ending"));
+        return Err(Failure::usage(
+            "the secret key file must not end in .pub, because that extension is used for the public key",
+        ));
     }
     // Check this before prompting, so that the user does not type a passphrase for nothing.
     if let Some(taken) = [secret, &public].into_iter().find(|path| path.exists()) {
@@ -116,11 +118,12 @@ fn keygen(secret: &Path, passphrase_file: Option<&Path>, is_plain: bool) -> Resu
     write_new(secret, 0o600, &key.secret_file)?;
     write_new(&public, 0o644, &key.public_file).inspect_err(|_| drop(fs::remove_file(secret)))?;
     let human = format!(
-        "created the signing key {}\n\
-         \n  secret key  {}. Keep it off the fleet: whoever can sign can run any program on every node.\
-         \n  public key  {}\n\
-         \nAdd this to the configuration of every node, and run postroad node reload there:\n\
-         \n  [update]\n  keys = [\"{}\"]",
+        "created signing key {}\n\n\
+         \x20 secret key  {}. Do not store it on a node: anyone who can sign can run any program on every node.\n\
+         \x20 public key  {}\n\n\
+         Add this to the configuration of every node, and run postroad node reload there:\n\n\
+         \x20 [update]\n\
+         \x20 keys = [\"{}\"]",
         key.id,
         quoted_path(secret),
         quoted_path(&public),
@@ -151,7 +154,7 @@ fn sign(path: &Path, key: &Path, passphrase_file: Option<&Path>) -> Result<Outpu
     let id = Signature::parse(&signature)?.key();
     let beside = upload::signature_path(path);
     fs::write(&beside, signature).map_err(|error| unwritten(&beside, error))?;
-    let human = format!("signed {release} with key {id}; the signature is {}", quoted_path(&beside));
+    let human = format!("signed {release} with key {id}; wrote the signature to {}", quoted_path(&beside));
     let data = json!({ "key": id, "signature_file": beside.to_string_lossy(), "description": description });
     Ok(Output::new(data, human))
 }

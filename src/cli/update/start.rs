@@ -106,8 +106,8 @@ fn accepted_plan(context: &Context, request: &UpdateStart) -> Result<(Output, Pl
 fn describe(plan: &Plan) -> Vec<String> {
     let replaced = plan.nodes.iter().filter(|node| node.action.replaces()).count();
     let mut lines = vec![match replaced {
-        0 => format!("Every node that reports runs {} already", plan.version),
-        _ => format!("{} replaces the program on {}", plan.version, plural(replaced as u64, "node")),
+        0 => format!("All reporting nodes already run {}", plan.version),
+        _ => format!("{} will be installed on {}", plan.version, plural(replaced as u64, "node")),
     }];
     let mut remarks: Vec<((&str, &String), Vec<&str>)> = Vec::new();
     for node in &plan.nodes {
@@ -122,9 +122,12 @@ fn describe(plan: &Plan) -> Vec<String> {
     }
     lines.extend(remarks.iter().map(|((heading, text), names)| format!("  {heading} {}: {text}", some(names))));
     if replaced > 0 && plan.nodes.iter().all(|node| node.interruptions.is_empty()) {
-        lines.push("  Nothing is interrupted".to_owned());
+        lines.push("  No interruptions".to_owned());
     }
     lines.extend(plan.warnings.iter().map(|warning| format!("  {warning}")));
-    lines.extend(plan.next_level.map(|level| format!("  Format level {level} follows with: postroad update confirm")));
+    lines.extend(
+        plan.next_level
+            .map(|level| format!("  To raise the format level to {level} afterward: postroad update confirm")),
+    );
     lines
 }

@@ -64,7 +64,7 @@ pub(super) fn open(path: &Path) -> Result<File, Failure> {
     match std::fs::metadata(path).map_err(|error| unreadable(path, error))? {
         found if !found.is_file() => Err(unreadable(path, "it is not a regular file")),
         found if found.len() > ARCHIVE_BYTES_MAX => {
-            Err(unreadable(path, format!("it has more than {}, the limit", format::bytes(ARCHIVE_BYTES_MAX))))
+            Err(unreadable(path, format!("it exceeds the limit of {}", format::bytes(ARCHIVE_BYTES_MAX))))
         }
         _ => File::open(path).map_err(|error| unreadable(path, error)),
     }
@@ -95,12 +95,14 @@ pub(super) fn read(paths: &[PathBuf]) -> Result<Vec<LocalArchive>, Failure> {
             let other = &next.archive.description;
             let both = format!("{} and {}", earlier.path.display(), path.display());
             if (&one.version, one.level) != (&other.version, other.level) {
-                let message = format!("{both} hold different releases, {} and {}", one.version, other.version);
-                return Err(Failure::usage(message).hint("Name the archives of one release"));
+                let message = format!("{both} contain different releases ({} and {})", one.version, other.version);
+                return Err(Failure::usage(message).hint("Use archives of the same release"));
             }
             if one.architecture == other.architecture {
                 let message = format!("{both} are both for {}", one.architecture);
-                return Err(Refusal::new(code::RELEASE_ARCHITECTURE, message, "Name one for each architecture").into());
+                return Err(
+                    Refusal::new(code::RELEASE_ARCHITECTURE, message, "Pass one archive per architecture").into()
+                );
             }
         }
         all.push(next);
@@ -164,8 +166,8 @@ fn spread(context: &Context, local: &LocalArchive, progress: &ProgressOutput) ->
         let is_enough = 2 * lacking.len() < controls.len();
         let is_stalled = progressed.elapsed() > SPREAD_STALL_MAX;
         let why = |control: &&ArchiveHolder| {
-            let why = control.error.as_deref().unwrap_or("it gets no further; see its log");
-            format!("the control node {} does not have {name}: {why}", control.node)
+            let why = control.error.as_deref().unwrap_or("the transfer has stalled; see its log");
+            format!("control node {} does not have {name}: {why}", control.node)
         };
         if is_enough && (is_stalled || lacking.iter().all(|control| control.error.is_some())) {
             return Ok(lacking.iter().map(why).collect());
@@ -173,7 +175,7 @@ fn spread(context: &Context, local: &LocalArchive, progress: &ProgressOutput) ->
         if is_stalled {
             let lacking = lacking.iter().map(why).collect::<Vec<_>>().join("; ");
             let message = format!("a majority of the control nodes must have the archive, but {lacking}");
-            let hint = "Start the control nodes that are down, check their free space, and run the command again";
+            let hint = "Start any control nodes that are down, check their free disk space, and run the command again";
             return Err(Refusal::new(code::RELEASE_UNAVAILABLE, message, hint).into());
         }
         let share = bytes as f64 / (local.archive.bytes as f64 * controls.len() as f64);

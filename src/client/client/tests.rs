@@ -81,7 +81,7 @@ fn a_socket_is_reached_at_a_path_that_is_too_long_for_its_address() {
     let (short, long) = (directory.path().join("api.sock"), directory.path().join("long".repeat(40)).join("api.sock"));
     std::fs::create_dir(long.parent().unwrap()).unwrap();
     let absent = client(&long).send(endpoint::STATUS_SHOW.request()).unwrap_err();
-    assert_eq!(absent.message, format!("no node runs here: {} does not exist", long.display()));
+    assert_eq!(absent.message, format!("no node is running here: {} does not exist", long.display()));
     assert_eq!(absent.hint.as_deref(), Some("Start it: postroad node"));
 
     let node = node(&short, vec![Ok(Output::new(json!(1), ""))]);

@@ -106,10 +106,10 @@ fn directory() -> Result<PathBuf, Failure> {
     given.map(|above| Path::new(&above).join(&name)).chain([last.clone()]).filter(fits).find(is_private).ok_or_else(
         || {
             Failure::unreachable(format!(
-                "{} is not a directory of this user alone, as ssh's sockets need",
+                "cannot store SSH sockets in {}, because it is not a private directory of this user",
                 last.display()
             ))
-            .hint("Set XDG_RUNTIME_DIR to a directory of your own")
+            .hint("Set XDG_RUNTIME_DIR to a directory that you own")
         },
     )
 }

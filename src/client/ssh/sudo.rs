@@ -114,7 +114,7 @@ pub fn advice(target: &Target) -> String {
     let user = target.user().unwrap_or_else(|_| "USER".to_owned());
     // The last matching rule wins, and sudo reads the files in alphabetical order.
     format!(
-        "put \"{user} ALL=(root) NOPASSWD: /usr/local/bin/postroad, /usr/bin/postroad\" into /etc/sudoers.d/zz-postroad"
+        "add \"{user} ALL=(root) NOPASSWD: /usr/local/bin/postroad, /usr/bin/postroad\" to /etc/sudoers.d/zz-postroad"
     )
 }
 
@@ -122,8 +122,9 @@ pub fn advice(target: &Target) -> String {
 pub fn unlock_node(target: &Target) -> Result<bool, Failure> {
     unlock(target, |message| {
         let advice = advice(target);
-        Failure::unreachable(message)
-            .hint(format!("Type the password at a terminal, or log in as root. To need none, {advice} there"))
+        Failure::unreachable(message).hint(format!(
+            "Enter the password on a terminal, or log in as root. To avoid the prompt, {advice} on the host"
+        ))
     })
 }
 
@@ -138,9 +139,9 @@ pub fn unlock(target: &Target, refuse: impl Fn(String) -> Failure) -> Result<boo
             return Ok(false);
         }
         let found = if !String::from_utf8_lossy(&probe.stdout).contains(RAN) {
-            Err(format!("sudo wants a password on {target}, and the forced command of this key cannot take one"))
+            Err(format!("sudo requires a password on {target}, but this key's forced command cannot accept one"))
         } else if terminal::open().is_none() {
-            Err(format!("sudo wants a password on {target}, and there is no terminal on which to ask for it"))
+            Err(format!("sudo requires a password on {target}, but there is no terminal to prompt on"))
         } else {
             passwords.find(target, &target.user()?, terminal::read_hidden, |password| check(target, password))?
         };
@@ -162,19 +163,19 @@ impl Passwords {
         mut ask: impl FnMut(&str) -> Option<Vec<u8>>,
         check: impl Fn(&[u8]) -> Result<Verdict, Failure>,
     ) -> Result<Result<Vec<u8>, String>, Failure> {
-        let none_accepted = format!("sudo wants a password on {target}, and has accepted none");
+        let none_accepted = format!("sudo requires a password on {target}, but no correct password was entered");
         let mut earlier = match self.of_users.get(user) {
             Some(None) => return Ok(Err(none_accepted)),
             Some(Some(password)) => Some(password.clone()),
             None => None,
         };
-        let question = format!("Password of {user} for sudo on {}: ", target.host());
+        let question = format!("sudo password for {user} on {}: ", target.host());
         let mut asked = 0;
         while asked < TRIES {
             let password = if let Some(password) = earlier.take() {
                 password
             } else {
-                let verdict = if asked == 0 { "" } else { "That password is wrong.\n" };
+                let verdict = if asked == 0 { "" } else { "Incorrect password.\n" };
                 asked += 1;
                 let Some(typed) = ask(&format!("{verdict}{question}")) else { break };
                 typed
@@ -182,7 +183,7 @@ impl Passwords {
             let found = match check(&password)? {
                 Verdict::Wrong => continue,
                 Verdict::Accepted => Ok(password.clone()),
-                Verdict::Denied(why) => Err(format!("the login {target} cannot run commands as root: {why}")),
+                Verdict::Denied(why) => Err(format!("{target} cannot run commands as root: {why}")),
             };
             self.of_users.insert(user.to_owned(), Some(password));
             return Ok(found);

@@ -107,7 +107,7 @@ pub(super) fn derived_key<R>(field: &Field<R>) -> options::Key {
         options::Kind::List if field.value_name.contains('=') => KeyKind::Section(Section {
             values: if field.value_name.ends_with("=VALUE") { SectionValues::Literal } else { SectionValues::Items },
             entries_max: None,
-            name: Some(|name| if name.contains('=') { Err("must have no =".to_owned()) } else { Ok(()) }),
+            name: Some(|name| if name.contains('=') { Err("must not contain =".to_owned()) } else { Ok(()) }),
             join: |name, value| format!("{name}={}", value.trim()),
         }),
         options::Kind::List => KeyKind::Items,

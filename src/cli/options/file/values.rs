@@ -33,7 +33,7 @@ pub(super) fn read<R>(schema: &'static Schema, fields: &[Field<R>], path: &Path,
             && let Some(item) = document.get(key.name)
             && let Some(count) = item.as_table_like().map(TableLike::len).filter(|count| *count > limit)
         {
-            let message = format!("[{}] has {count} entries, and the limit is {limit}", key.name);
+            let message = format!("[{}] has {count} entries, but the limit is {limit}", key.name);
             let errors = vec![ConfigError::new(locate(item), message, String::new())];
             return (Content { values: BTreeMap::new(), lists: BTreeMap::new(), errors }, spans);
         }
