@@ -145,7 +145,7 @@ impl Alerts {
 
 /// The error for a delivery that timed out.
 fn late() -> DeliveryError {
-    DeliveryError::temporary(format!("it took longer than {} s", DELIVERY_TIMEOUT.as_secs()))
+    DeliveryError::temporary(format!("timed out after {} s", DELIVERY_TIMEOUT.as_secs()))
 }
 
 impl Component for Alerts {

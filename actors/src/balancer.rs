@@ -308,7 +308,7 @@ impl DatabaseHandler {
     fn close_writes(&self, but: Option<&str>, why: &str) {
         let closed = self.shared.connections.close_writes(but);
         if closed > 0 {
-            tracing::info!("{closed} write connections were closed: {why}");
+            tracing::info!("closed {closed} write connections: {why}");
         }
     }
 }
@@ -367,7 +367,7 @@ async fn close_stale_reads(shared: Arc<Shared>, me: Me, grace: Duration) {
         for (node, why) in stale.find_overdue(shared.clock.now(), &balancer, grace) {
             let closed = shared.connections.close_reads(&node);
             if closed > 0 {
-                tracing::warn!("{closed} read connections to {node} were closed: {why}");
+                tracing::warn!("closed {closed} read connections to {node}: {why}");
             }
         }
     }

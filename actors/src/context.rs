@@ -42,7 +42,7 @@ use crate::{
 };
 
 /// The close reason for connections when the node stops.
-pub(crate) const STOPPING_REASON: &str = "this node stops";
+pub(crate) const STOPPING_REASON: &str = "this node is stopping";
 
 /// The state shared by all capabilities of a node. Each capability wraps it in its own context.
 pub struct NodeContext {

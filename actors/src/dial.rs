@@ -52,7 +52,7 @@ impl fmt::Display for DialError {
         match self {
             Self::Blocked(address) => write!(f, "{address} is blocked by this node's settings"),
             Self::Resolve(address, error) => write!(f, "{address}: {error}"),
-            Self::NoAddress(address) => write!(f, "{address} has no address"),
+            Self::NoAddress(address) => write!(f, "{address} does not resolve to an address"),
             Self::Connect(error) => error.fmt(f),
         }
     }

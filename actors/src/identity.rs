@@ -105,12 +105,17 @@ impl fmt::Display for IdentityError {
         match self {
             Self::Store(error) => error.fmt(f),
             Self::Absent => f.write_str(
-                "this data directory belongs to no node yet. Create a cluster with postroad init, or join one with postroad join",
+                "this data directory does not belong to a node yet. Create a cluster with postroad init, or join one \
+                 with postroad join",
             ),
             Self::Malformed(found) => {
-                write!(f, "the identity on disk is unreadable: {found}. Give the node a new one: postroad node re-enroll NAME")
+                write!(
+                    f,
+                    "cannot read the node's identity from disk: {found}. Give the node a new identity: postroad node \
+                     re-enroll NAME"
+                )
             }
-            Self::Trust(error) => write!(f, "the identity on disk is not usable: {error}"),
+            Self::Trust(error) => write!(f, "the node's identity on disk is unusable: {error}"),
         }
     }
 }

@@ -48,7 +48,7 @@ impl Keyring {
             if let Some(key) = SecretKey::from_wrapped(id, &node_key, &wrapped) {
                 keys.insert(id, Held { key, is_stored: true, unused_since: None });
             } else {
-                tracing::warn!(%id, "the stored key of a secret is unreadable");
+                tracing::warn!(%id, "cannot read the stored key of a secret");
             }
         }
         Ok(Self { store, node_key: Mutex::new(node_key), entropy, keys: Arc::new(Mutex::new(keys)) })

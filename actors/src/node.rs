@@ -52,7 +52,7 @@ impl NodeHandler {
 
     fn renew(&self, me: &Me) {
         let control = Arc::clone(&self.components.control);
-        let late = Event::RenewFailed { reason: "no control node answered in time".to_owned() };
+        let late = Event::RenewFailed { reason: "no control node responded in time".to_owned() };
         let work = async move {
             match certificate::renew(&control).await {
                 Ok(certificate) => Event::Renewed { certificate },
@@ -69,15 +69,15 @@ impl NodeHandler {
             let action = Action::NodeUpdate { node: control.node.me, advertised, domain };
             match client::propose_own(&control, action).await {
                 Ok(()) => {
-                    tracing::info!(%description, "the cluster has taken this node's changed configuration");
+                    tracing::info!(%description, "the cluster accepted this node's configuration change");
                     Event::Described
                 }
                 Err(refusal) if refusal.code.kind().may_help_elsewhere() => {
-                    tracing::debug!(%refusal, "cannot propose this node's changed configuration yet");
+                    tracing::debug!(%refusal, "cannot propose this node's configuration change yet");
                     Event::DescribeFailed
                 }
                 Err(refusal) => {
-                    tracing::warn!(%description, %refusal, "the cluster has refused this node's changed configuration");
+                    tracing::warn!(%description, %refusal, "the cluster rejected this node's configuration change");
                     Event::DescribeRefused { reason: refusal.to_string() }
                 }
             }

@@ -139,9 +139,11 @@ impl<'a> ProblemCollector<'a> {
     pub(crate) fn unreadable_parts(&mut self, node: &str, reasons: impl Iterator<Item = String>, local: bool) {
         let reasons = some(reasons.map(|reason| shortened(&reason, REASON_BYTES_MAX)));
         let message = format!(
-            "node {node} cannot read a part of its snapshot, so that capability is off there and the rest works: {reasons}"
+            "a capability is disabled on node {node} because the node cannot read that part of its snapshot; \
+             everything else works: {reasons}"
         );
-        let hint = format!("Run the same release on {node} as on the control nodes; postroad node list shows them");
+        let hint =
+            format!("Run the same release on {node} as on the control nodes. To compare releases: postroad node list");
         self.push(
             at_once(Severity::Degraded, "SNAPSHOT_PART_UNREADABLE"),
             format!("node {node}"),
@@ -154,13 +156,13 @@ impl<'a> ProblemCollector<'a> {
     /// Reports that a node cannot write to its database. The reason may be untrusted text from a peer.
     pub(crate) fn store_failure(&mut self, node: &str, reason: &str, local: bool) {
         let message = format!(
-            "node {node} cannot write to its disk, so it starts no replicas, casts no new lease votes, and would \
-             restart from outdated data: {}",
+            "node {node} cannot write to its disk, so it cannot start replicas or cast new lease votes, and would \
+             restart with outdated data: {}",
             shortened(reason, REASON_BYTES_MAX)
         );
         let hint = format!(
-            "Check the disk of the data directory on {node}. The node recovers by itself from a full disk; after \
-             any other failure, restart it"
+            "Check the disk that holds the data directory on {node}. If the disk was full, the node recovers \
+             automatically once there is free space. After any other failure, restart the node"
         );
         self.push(at_once(Severity::Degraded, "STORE_UNWRITABLE"), format!("node {node}"), message, hint, local);
     }

@@ -87,19 +87,17 @@ fn refused(message: String, hint: &str) -> SetupError {
 
 fn check_named(state: &ClusterState, others: &BTreeSet<NodeId>, lost: &BTreeSet<String>) -> Result<(), SetupError> {
     if others.is_empty() {
-        let message = "this is the only control node that votes, so nothing is lost".to_owned();
-        return Err(refused(message, "Start it again; this says how: postroad status"));
+        let message = "there is nothing to recover, because this is the only voting control node".to_owned();
+        return Err(refused(message, "Start it again. For instructions: postroad status"));
     }
     let expected: BTreeSet<String> = others.iter().map(|node| name(state, *node)).collect_set();
     if expected == *lost {
         return Ok(());
     }
     let names = expected.into_iter().collect::<Vec<_>>();
-    let message = format!(
-        "the other control nodes that vote are {}, and recovery is safe only if all of them are lost for good",
-        names.join(", ")
-    );
-    let hint = format!("If they are, name them all: postroad control recover --lost {}", names.join(" --lost "));
+    let message =
+        format!("recovery is only safe if all other voting control nodes are permanently lost: {}", names.join(", "));
+    let hint = format!("If they are, list all of them: postroad control recover --lost {}", names.join(" --lost "));
     Err(refused(message, &hint))
 }
 
@@ -116,11 +114,11 @@ async fn check_silent(state: &ClusterState, node: NodeId, claimant: &Claimant<'_
     if !answered {
         return Ok(());
     }
-    let message = format!("{} answers at {address}, so it is not lost", name(state, node));
+    let message = format!("{} is not lost: it still responds at {address}", name(state, node));
     Err(refused(
         message,
-        "Bring the control nodes back instead: the cluster works again once more than half of them run. To replace \
-         them all the same, stop them for good first",
+        "Bring the control nodes back online instead. The cluster recovers once a majority of them are running. To \
+         replace them anyway, shut them down permanently first",
     ))
 }
 
@@ -149,11 +147,11 @@ impl NodeHandle {
             return Ok(connected);
         }
         if let Some(connected) = connected.values().next() {
-            let message = format!("this node is connected to the control node at {connected}, so it takes no other");
+            let message = format!("this node is already connected to the control node at {connected}");
             return Err(Refusal::new(
                 code::RECOVERY_REFUSED,
                 message,
-                "See its control nodes: postroad status --verbose",
+                "List its control nodes: postroad status --verbose",
             ));
         }
         // First try a normal connection. This also works for a node that is missing from the backup, which presents its
@@ -167,8 +165,12 @@ impl NodeHandle {
             RenewError::Join(JoinError::Refused { refusal, .. }) => refusal,
             error => {
                 let reason = if let RenewError::Join(error) = &error { error.to_string() } else { error.to_string() };
-                let message = format!("no control node of {} answers at {address}: {reason}", node.cluster);
-                Refusal::new(code::CONTROL_UNREACHABLE, message, "Check the address, and that the node there runs")
+                let message = format!("no control node of {} responds at {address}: {reason}", node.cluster);
+                Refusal::new(
+                    code::CONTROL_UNREACHABLE,
+                    message,
+                    "Check that the address is correct and that the node is running",
+                )
             }
         })?;
         for (found, address) in &joined.controls {
@@ -190,8 +192,9 @@ impl NodeHandle {
             .map_err(|error| Refusal::new(error.code(), error.to_string(), "Check this disk"))?;
         let renewed = certificate::renew(self.control()).await;
         renewed.map_err(|error| {
-            let message = format!("this node follows its clock again, but its certificate was not renewed: {error}");
-            let hint = "Do it on the control nodes first, then run this again";
+            let message =
+                format!("this node now uses the host's clock again, but its certificate could not be renewed: {error}");
+            let hint = "Run this command on the control nodes first, then run it here again";
             Refusal::new(code::CERTIFICATE_NOT_YET_VALID, message, hint)
         })?;
         let cluster = match self.service() {

@@ -99,14 +99,14 @@ impl fmt::Display for SetupError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::AlreadyJoined { cluster, name } => {
-                write!(f, "this data directory belongs to the node {name} of {cluster} already")
+                write!(f, "this data directory already belongs to node {name} of cluster {cluster}")
             }
             Self::Store(error) => error.fmt(f),
             Self::Trust(error) => error.fmt(f),
             Self::Consensus(error) => error.fmt(f),
             Self::Refused(refusal) => refusal.fmt(f),
             Self::Unresolved(seeds) => {
-                f.write_str("none of the control nodes' names resolves to an address")?;
+                f.write_str("none of the control nodes' host names could be resolved")?;
                 seeds.iter().try_for_each(|(seed, reason)| write!(f, "; {seed}: {reason}"))
             }
             Self::Join(error) => error.fmt(f),
@@ -245,7 +245,7 @@ async fn resolve(ports: &Ports, seeds: &[String]) -> Result<Vec<Vec<SocketAddr>>
         return Err(SetupError::Unresolved(failed));
     }
     for (seed, reason) in failed {
-        tracing::warn!(seed, reason, "a seed has no address");
+        tracing::warn!(seed, reason, "a seed does not resolve to an address");
     }
     Ok(found)
 }
@@ -299,18 +299,22 @@ impl ControlService {
         let trust = node.credentials.trust.current();
         let checked = trust.verify_issuer(node.me, &issuer, node.wall());
         checked.map_err(|error| {
-            let message = format!("the keys of this node were not certified by {}'s authority: {error}", node.cluster);
+            let message = format!("this node's keys were not certified by the authority of {}: {error}", node.cluster);
             Refusal::new(code::AUTHORITY_FOREIGN, message, "Use this cluster's authority file")
         })?;
         if issuer.snapshot_key != keys.snapshot.public().0 {
-            let message = "the certificate is not for this node's keys";
+            let message = "the certificate does not match this node's keys";
             return Err(Refusal::new(code::AUTHORITY_FOREIGN, message, "Run postroad control promote again"));
         }
         keys.certify(&issuer);
         node.update_identity(|identity| identity.set_issuing(&keys)).map_err(|error| disk_failed(&error))?;
         let renewed = certificate::renew(&self.context).await;
         renewed.map_err(|error| {
-            Refusal::new(code::CERTIFICATE_INVALID, error.to_string(), "Check this node's log, then run it again")
+            Refusal::new(
+                code::CERTIFICATE_INVALID,
+                error.to_string(),
+                "Check this node's log, then run the command again",
+            )
         })?;
         client::propose_own(&self.context, Action::IssuerAdd { node: node.me, issuer }).await
     }

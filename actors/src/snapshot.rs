@@ -89,7 +89,7 @@ fn read_decoded(bytes: &[u8]) -> Result<ActiveSnapshot, WireError> {
 
 /// An unreadable snapshot is only worth a warning, because a control node sends it again.
 fn ok_or_warn<T>(read: Result<T, WireError>) -> Option<T> {
-    read.inspect_err(|error| tracing::warn!(%error, "stored snapshot unreadable, waiting for the next")).ok()
+    read.inspect_err(|error| tracing::warn!(%error, "cannot read the stored snapshot; waiting for a new one")).ok()
 }
 
 /// Stores the current snapshot for the next start, and calls `then` once it is on disk.
@@ -176,10 +176,10 @@ impl SnapshotError {
 impl fmt::Display for SnapshotError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Untrusted { signer, error } => write!(f, "the snapshot of {signer} is invalid: {error}"),
+            Self::Untrusted { signer, error } => write!(f, "the snapshot from {signer} is invalid: {error}"),
             Self::Refused(refusal) => refusal.fmt(f),
             Self::RevokesControls { signer } => {
-                write!(f, "the snapshot of {signer} falsely revokes control nodes, so {signer} may be compromised")
+                write!(f, "the snapshot from {signer} revokes valid control nodes, so {signer} may be compromised")
             }
         }
     }

@@ -23,7 +23,7 @@ impl<L: Serialize + DeserializeOwned> Message for Packed<L> {
 /// Suspends a splice and packs it. On failure, both connections are reset.
 pub(crate) fn pack<L: Serialize + DeserializeOwned>(label: L, splice: Splice) -> Option<Parcel> {
     let suspended = splice.suspend().inspect_err(|error| {
-        tracing::warn!(%error, "a connection cannot be handed over, and was reset");
+        tracing::warn!(%error, "reset a connection that could not be handed over");
     });
     let Suspended { client, node, up, down } = suspended.ok()?;
     let packed = Packed { label, up: (up.bytes, up.has_ended), down: (down.bytes, down.has_ended) };
@@ -40,7 +40,7 @@ pub(crate) fn unpack<L: Serialize + DeserializeOwned>(parcel: Parcel) -> Option<
         (_, Ok(both)) => Vec::from(both),
         (_, Err(some)) => some,
     };
-    tracing::warn!("a connection that was handed over is unreadable, and was reset");
+    tracing::warn!("reset a connection because its handover record is unreadable");
     for mut connection in unusable {
         connection.write.reset();
     }

@@ -203,10 +203,10 @@ fn warning(row: &ActorRow, now: WallTime, restarts: &impl Fn(&str) -> Vec<Restar
     let warn =
         |lint: &str, what: String| Some(ActorWarning { path: row.path.to_string(), lint: lint.to_owned(), what });
     if let Some(ms) = row.busy_for_ms.filter(|ms| *ms >= STUCK_MS) {
-        return warn("stuck", format!("has been busy with one event for {} s and handles nothing else", ms / 1_000));
+        return warn("stuck", format!("has been stuck on one event for {} s", ms / 1_000));
     }
     if row.depth >= GROWING {
-        return warn("growing", format!("has {} events waiting and handles {:.0} a second", row.depth, row.rate));
+        return warn("growing", format!("has {} queued events and handles {:.0} per second", row.depth, row.rate));
     }
     if row.restarts >= STORM as u64 {
         let lately = |restart: &&RestartView| now.since(WallTime(restart.wall_ms)) < Duration::from_mins(1);
@@ -215,7 +215,7 @@ fn warning(row: &ActorRow, now: WallTime, restarts: &impl Fn(&str) -> Vec<Restar
         let count = history.iter().filter(lately).count();
         let last = history.last().map(|restart| restart.error.as_str()).unwrap_or_default();
         if count >= STORM {
-            return warn("restarting", format!("was restarted {count} times within a minute, last for: {last}"));
+            return warn("restarting", format!("restarted {count} times within a minute; last error: {last}"));
         }
     }
     None
@@ -254,12 +254,9 @@ mod tests {
         let warn = |row: &ActorRow| warning(row, WallTime(100_000), &history).map(|it| (it.lint, it.what));
         let lint = |row: &ActorRow| warn(row).map(|(lint, _)| lint);
         assert_eq!(warn(&row(Some(999), 63, 2)), None);
-        assert_eq!(
-            warn(&row(Some(2_500), 99, 9)).unwrap().1,
-            "has been busy with one event for 2 s and handles nothing else"
-        );
-        assert_eq!(warn(&row(None, 64, 9)).unwrap().1, "has 64 events waiting and handles 12 a second");
+        assert_eq!(warn(&row(Some(2_500), 99, 9)).unwrap().1, "has been stuck on one event for 2 s");
+        assert_eq!(warn(&row(None, 64, 9)).unwrap().1, "has 64 queued events and handles 12 per second");
         assert_eq!(lint(&row(None, 0, 4)).as_deref(), Some("restarting"));
-        assert!(warn(&row(None, 0, 4)).unwrap().1.contains("3 times within a minute, last for: poison"));
+        assert!(warn(&row(None, 0, 4)).unwrap().1.contains("3 times within a minute; last error: poison"));
     }
 }

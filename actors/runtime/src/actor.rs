@@ -262,7 +262,7 @@ impl Running {
             let number = self.entry.last_event();
             self.entry.record_failure(kind, Some(self.parts.copy_state()), Some(number));
             self.unpublished = false;
-            format!("carrying out the effects of {kind}: {error}")
+            format!("while applying the effects of {kind}: {error}")
         })
     }
 
@@ -353,7 +353,7 @@ impl Actor for ActorLoop {
     ) -> Result<Running, ActorProcessingErr> {
         let ActorStart { entry, mut parts, report, trace } = launch;
         if entry.is_halted() {
-            return Err("its tree was killed".into());
+            return Err("its supervision tree was killed".into());
         }
         let incarnation =
             entry.open(myself.get_cell(), report, parts.mailbox_limits(), parts.on_stop(), parts.copy_state());

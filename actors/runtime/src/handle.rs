@@ -76,13 +76,16 @@ impl SendError {
 impl fmt::Display for SendError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Busy { path, depth } => write!(f, "{path} is busy: {depth} events wait. Try again later"),
-            Self::Down { path } => write!(f, "{path} is not running. Try again once it is"),
-            Self::Stale { path } => write!(f, "{path} has been restarted since this was begun. Start over"),
+            Self::Busy { path, depth } => write!(f, "{path} is busy: {depth} events are queued. Try again later"),
+            Self::Down { path } => write!(f, "{path} is not running. Try again after it has started"),
+            Self::Stale { path } => write!(f, "{path} restarted during this operation. Start over"),
             Self::Overflow { path, depth } => {
-                write!(f, "{path} had {depth} timers and results waiting, which is a defect, and has been failed")
+                write!(
+                    f,
+                    "{path} was marked as failed because it had {depth} pending timers and results. This is a bug"
+                )
             }
-            Self::TooMany { path, what, max } => write!(f, "{path} has {max} {what}, the most there may be"),
+            Self::TooMany { path, what, max } => write!(f, "{path} has reached its limit of {max} {what}"),
         }
     }
 }
@@ -127,14 +130,14 @@ impl fmt::Display for AskError {
             Self::Ended { path } => {
                 write!(
                     f,
-                    "{path} ended before it answered; whether it acted is unknown. Check the result before you \
-                     try again"
+                    "{path} stopped before responding, so the outcome is unknown. Check the result before you try again"
                 )
             }
             Self::Timeout { path, within } => {
                 write!(
                     f,
-                    "{path} did not answer within {} ms; it may still act. Check the result before you try again",
+                    "{path} did not respond within {} ms and may still process the request. Check the result before \
+                     you try again",
                     within.as_millis()
                 )
             }

@@ -183,13 +183,13 @@ impl fmt::Display for ReplayError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Unknown { number, known: Some((first, last)) } => {
-                write!(f, "event {number} is not in the journal, which has {first} to {last}: ask for one of these")
+                write!(f, "event {number} is not in the journal: choose an event from {first} to {last}")
             }
             Self::Unknown { number, known: None } => {
                 write!(f, "event {number} is not in the journal: the actor has not started yet")
             }
             Self::Failed { number, error } => {
-                write!(f, "the behavior failed on event {number}: {error}. Ask for the event before it")
+                write!(f, "the behavior failed on event {number}: {error}. Request the previous event")
             }
         }
     }
@@ -384,7 +384,7 @@ pub(crate) fn panic_text(panic: &(dyn std::any::Any + Send)) -> String {
     } else if let Some(text) = panic.downcast_ref::<String>() {
         text.clone()
     } else {
-        "a panic without a text".to_owned()
+        "a panic without a message".to_owned()
     }
 }
 

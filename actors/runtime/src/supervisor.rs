@@ -72,9 +72,9 @@ impl AddError {
 impl fmt::Display for AddError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Taken { path } => write!(f, "{path} exists already. Remove it and wait until it has left"),
-            Self::BadId { id } => write!(f, "{id:?} is no id of a child: 1 to 100 characters without /"),
-            Self::Full { path, max } => write!(f, "{path} has {max} children, the most there may be. Remove one"),
+            Self::Taken { path } => write!(f, "{path} already exists. Remove it and wait until it has stopped"),
+            Self::BadId { id } => write!(f, "{id:?} is not a valid child ID: use 1 to 100 characters without /"),
+            Self::Full { path, max } => write!(f, "{path} has reached its limit of {max} children. Remove one"),
             Self::Refused(error) => error.fmt(f),
         }
     }
@@ -286,7 +286,7 @@ impl ChildrenHandler {
         let Some(cell) = me.entry().cell() else { return };
         let launching = self.table.get(&id).ok_or_else(|| "it was removed".to_owned()).and_then(|entry| {
             catch_unwind(AssertUnwindSafe(|| entry.child.launch(cell, ExitReport { run, ended: self.ended.clone() })))
-                .unwrap_or_else(|panic| Err(format!("making it: {}", panic_text(&*panic))))
+                .unwrap_or_else(|panic| Err(format!("while creating it: {}", panic_text(&*panic))))
         });
         let back = me.clone();
         let outcome = launching.and_then(|launching| {
@@ -336,7 +336,8 @@ impl EffectHandler<Supervision> for ChildrenHandler {
             }
             Effect::Kill { id, .. } => {
                 if let Some(path) = self.path_of(&id) {
-                    tracing::warn!(node = %self.context.node, path = %path, "actor did not stop in time, killed");
+                    tracing::warn!(node = %self.context.node, path = %path, "actor did not stop in time and was \
+                        killed");
                     self.context.registry.kill_under(&path);
                 }
             }

@@ -56,7 +56,7 @@ impl NotifierHandler {
                     Ok(()) => {
                         let _ = notifier.send(Event::Reminded);
                     }
-                    Err(error) => tracing::debug!(reason = %error.reason, "cannot repeat the open alerts"),
+                    Err(error) => tracing::debug!(reason = %error.reason, "cannot resend the open alerts"),
                 },
                 () = limit => {}
             }

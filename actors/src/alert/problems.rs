@@ -13,10 +13,10 @@ use crate::{
 
 pub(super) fn find(status: &AlertSummary, input: &StatusInput<'_>, collector: &mut ProblemCollector<'_>) {
     for (integration, reason) in &status.failures {
-        let message = format!("the integration {integration} does not deliver all alerts: {reason}");
+        let message = format!("the {integration} integration is failing to deliver alerts: {reason}");
         let hint = format!(
-            "Check that its receiver runs, and try it on {}: postroad alert test. If you have to change [alert] there: \
-             postroad node reload",
+            "Check that the receiver is running, then send a test alert from {}: postroad alert test. If you change \
+             [alert] on that node, reload it: postroad node reload",
             input.name(input.me)
         );
         collector.add_own(
@@ -46,10 +46,11 @@ fn missing_integrations(status: &AlertSummary, input: &StatusInput<'_>, collecto
         let node = input.name(node);
         let missing = missing.join(" and ");
         let message = format!(
-            "{node} lacks the {missing} that other control nodes have under [alert], so no alerts arrive there \
-             while it is the leader"
+            "{missing} alerts are not sent while {node} is the leader, because its [alert] section is missing settings \
+             that other control nodes have"
         );
-        let hint = format!("Give {node} the same [alert] in its postroad.toml, and run there: postroad node reload");
+        let hint =
+            format!("Copy the [alert] section to postroad.toml on {node}, then reload that node: postroad node reload");
         collector.add(at_once(Severity::AtRisk, "ALERT_MUTE"), format!("alarms of {node}"), message, hint);
     }
 }

@@ -21,7 +21,7 @@ pub struct AlertSummary {
 
 /// The prefix of the reason for a deliberately withheld heartbeat. The missing heartbeat is the alert, so this is not a
 /// failure.
-pub(super) const HEARTBEAT_WITHHELD: &str = "this node cannot confirm that the cluster works";
+pub(super) const HEARTBEAT_WITHHELD: &str = "this node cannot confirm that the cluster is working";
 
 /// Why the last attempt failed, by integration.
 pub(super) fn failures(notifier: &Notifier) -> BTreeMap<Integration, String> {

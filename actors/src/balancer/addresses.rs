@@ -72,14 +72,14 @@ impl Addresses {
                 known.is_resolver_failing = false;
                 return Ok(());
             }
-            Ok(_) => io::Error::other(format!("{} has no address", self.listed)),
+            Ok(_) => io::Error::other(format!("{} does not resolve to an address", self.listed)),
             Err(error) => error,
         };
         if !is_known {
             return Err(error);
         }
         if !std::mem::replace(&mut known.is_resolver_failing, true) {
-            tracing::warn!(%error, "cannot resolve {}: its last addresses are used", self.listed);
+            tracing::warn!(%error, "cannot resolve {}; using its last known addresses", self.listed);
         }
         Ok(())
     }

@@ -39,7 +39,7 @@ impl Shared {
         let predecessor = match codec::decode::<Predecessor>(&first.bytes) {
             Ok(predecessor) => predecessor,
             Err(error) => {
-                tracing::warn!(%error, "the balancer's connections were reset: their primary is unknown");
+                tracing::warn!(%error, "the balancer's connections were reset because their primary is unknown");
                 for (_, path) in connections {
                     path.reset();
                 }
@@ -49,7 +49,7 @@ impl Shared {
         let successor = self.behavior(nodes.clone()).succeed(self.clock.now(), &predecessor);
         self.connections.route(successor.routing.clone());
         if successor.holds_writes() {
-            tracing::info!("write connections wait until every database node has been probed");
+            tracing::info!("write connections are on hold until every database node has been probed");
             self.connections.hold_writes();
         }
         *lock(&self.successor) = Some(successor);
@@ -57,7 +57,7 @@ impl Shared {
             self.connections.adopt(port, target, self.splicer.resume(path));
         });
         let connections = adopted.count();
-        tracing::info!(connections, "balancer taken over from the last worker");
+        tracing::info!(connections, "took over the balancer from the previous worker");
     }
 }
 
@@ -103,7 +103,7 @@ impl BalancerHandle {
         if let Some(database) = self.database()
             && let Err(error) = database.ask(LAST_WORD_WITHIN, |reply| Event::Leaving { reply }).await
         {
-            tracing::warn!(%error, "the balancer's state cannot be handed over");
+            tracing::warn!(%error, "cannot hand over the balancer's state");
         }
         let said = lock(&self.shared.last_word).take();
         said.unwrap_or_else(|| {

@@ -23,7 +23,7 @@ impl PersistentMemory {
         let kept = read
             .and_then(|bytes| bytes.map(|bytes| codec::decode(&bytes).map_err(|error| error.to_string())).transpose());
         kept.unwrap_or_else(|error| {
-            tracing::error!(error, "the stored database epochs are lost: a former primary may get writes");
+            tracing::error!(error, "the stored database epochs were lost, so a former primary may receive writes");
             None
         })
         .unwrap_or_default()
@@ -34,7 +34,7 @@ impl PersistentMemory {
         let write = KeyWrite { table: Table::Setting, key: self.key.clone(), value: Some(codec::encode(memory)) };
         let done = |kept: Result<(), _>| {
             if let Err(error) = kept {
-                tracing::error!(%error, "cannot store the database epochs: a restart will forget them");
+                tracing::error!(%error, "cannot store the database epochs; they will be lost on restart");
             }
         };
         // Errors are also passed to `done`.

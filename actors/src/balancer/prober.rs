@@ -46,7 +46,7 @@ impl ProberHandler {
         // If the balancer is busy or restarting, it gets the next result instead. This is safe because evidence
         // expires.
         if let Some(Err(error)) = balancer.map(|balancer| balancer.send(event)) {
-            tracing::debug!(node = self.node, %error, "cannot report a probe's outcome to the balancer");
+            tracing::debug!(node = self.node, %error, "cannot report a probe result to the balancer");
         }
     }
 }

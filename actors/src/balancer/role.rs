@@ -206,13 +206,13 @@ impl Balancers {
 fn describe_error(status: &BalancerStatus) -> Option<String> {
     let closed_port = status.ports.iter().find_map(|port| {
         let failure = port.failure.as_ref()?;
-        Some(format!("it does not listen on {} for {}: {failure}", port.address, port.port.as_str()))
+        Some(format!("cannot listen on {} for {}: {failure}", port.address, port.port.as_str()))
     });
     let refused_probe = || {
         let (node, why) = status.nodes.iter().find_map(|node| Some((&node.report.node, node.report.refusal()?)))?;
-        Some(format!("{node} keeps its role, but cannot be watched: {why}"))
+        Some(format!("{node} cannot be monitored and keeps its last known role: {why}"))
     };
-    let no_primary = || status.no_primary.as_ref().map(|why| format!("writes are refused: {why}"));
+    let no_primary = || status.no_primary.as_ref().map(|why| format!("writes are rejected: {why}"));
     closed_port.or_else(no_primary).or_else(refused_probe)
 }
 
@@ -295,7 +295,7 @@ fn problems_elsewhere(collector: &mut ProblemCollector<'_>, input: &StatusInput<
         for (name, balancer) in report.balancers.iter().filter(|(name, _)| is_assigned(name)) {
             let Some(error) = &balancer.error else { continue };
             let message = format!("balancer {name} on {node}: {error}");
-            let hint = format!("See the state of each database node: postroad balancer show {name}, on {node}");
+            let hint = format!("On {node}, check the state of each database node: postroad balancer show {name}");
             let subject = format!("balancer {name} on {node}");
             collector.add(lasting(Severity::Degraded, "BALANCER_ERROR"), subject, message, hint);
         }
@@ -312,13 +312,13 @@ fn problems_here(collector: &mut ProblemCollector<'_>, balancers: &[BalancerRole
         let (kind, hint) = match balancer.standing {
             BalancerState::Running => (
                 lasting(Severity::Degraded, "BALANCER_ERROR"),
-                format!("See the state of each database node: postroad balancer show {name}"),
+                format!("Check the state of each database node: postroad balancer show {name}"),
             ),
             BalancerState::NotConfigured | BalancerState::NotListed => (
                 at_once(Severity::Degraded, "BALANCER_NOT_CONFIGURED"),
                 format!(
-                    "Write the file and restart the node: postroad balancer example; or take it off: \
-                     postroad balancer set {name} --off {node}"
+                    "Create the balancer's configuration file and restart the node. For a template: postroad balancer \
+                     example. To remove the balancer from this node instead: postroad balancer set {name} --off {node}"
                 ),
             ),
         };

@@ -49,7 +49,7 @@ pub(super) async fn accept(shared: Arc<Shared>, frontend: Arc<Frontend>) {
         if let Some(room) = shared.connections.wait_for_room() {
             if should_log(&shared) {
                 let open = shared.connections.capacity();
-                tracing::warn!(port = port.as_str(), open, "no room for more connections: accepting pauses");
+                tracing::warn!(port = port.as_str(), open, "connection limit reached; pausing new connections");
             }
             room.await;
         }
@@ -60,7 +60,7 @@ pub(super) async fn accept(shared: Arc<Shared>, frontend: Arc<Frontend>) {
             }
             Err(error) => {
                 if should_log(&shared) {
-                    tracing::warn!(port = port.as_str(), %error, "cannot accept a connection: accepting pauses");
+                    tracing::warn!(port = port.as_str(), %error, "cannot accept a connection; pausing new connections");
                 }
                 // Without free file descriptors, accept fails again immediately. The pause avoids a busy loop.
                 sleep(&*shared.clock, ACCEPT_PAUSE).await;
@@ -149,7 +149,7 @@ async fn connect(shared: &Shared, guard: &ConnectionGuard, port: Port) -> Result
             // The routing has changed meanwhile: choose again.
             Ok(_) => {}
             Err(error) => {
-                tracing::debug!(node = target.node, error, "cannot connect to the node");
+                tracing::debug!(node = target.node, error, "cannot connect to the database node");
                 tried.insert(target.node.clone());
             }
         }

@@ -206,13 +206,13 @@ fn log(notice: Notice) {
         Notice::Issued { host } => tracing::info!(%host, "the certificate was issued"),
         Notice::NotIssued { host, reason } => tracing::warn!(%host, ?reason, "the certificate was not issued"),
         Notice::NotRecorded(refusal) => {
-            tracing::warn!(%refusal, "the cluster did not record a step of a certificate's order");
+            tracing::warn!(%refusal, "the cluster did not record a step of a certificate order");
         }
         Notice::AccountRejected => {
-            tracing::warn!("the authority no longer accepts the ACME account, so it is replaced");
+            tracing::warn!("the CA no longer accepts the ACME account; replacing it");
         }
         Notice::AccountDeactivated => tracing::info!("the previous ACME account was deactivated"),
-        Notice::AccountStillActive => tracing::warn!("the authority has not deactivated the previous ACME account"),
+        Notice::AccountStillActive => tracing::warn!("the CA did not deactivate the previous ACME account"),
     }
 }
 

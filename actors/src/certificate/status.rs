@@ -54,7 +54,7 @@ pub(super) fn summary(input: &StatusInput<'_>) -> Summary {
         let trouble = Trouble {
             kind: lasting(Severity::AtRisk, "HTTPS_FILE_UNUSABLE"),
             message: format!("{node} cannot use a certificate file: {}", some(reasons)),
-            hint: format!("Correct the file on {node}, and check it there: postroad config check"),
+            hint: format!("Fix the file on {node}, then check it on that node: postroad config check"),
         };
         summary.troubles.push((format!("certificates of {node}"), trouble));
     }
@@ -121,9 +121,9 @@ fn trouble(
     };
     let unserved = lasting(Severity::Failing, "HTTPS_NO_CERTIFICATE");
     if let Some(nodes) = nodes(&|shown| shown.source == Source::NoListener) {
-        let hint = "Set http.listen_tls there, or http.trusted_proxies if a proxy in front accepts TLS. Then run \
-                    there: postroad node reload";
-        let message = format!("{host} is not served with TLS by {nodes}, where http.listen_tls is not set");
+        let hint = "On each of these nodes, set http.listen_tls, or set http.trusted_proxies if a proxy in front \
+            terminates TLS. Then reload the node: postroad node reload";
+        let message = format!("{host} is not served over HTTPS on {nodes}, because http.listen_tls is not set");
         return Some(Trouble { kind: unserved, message, hint: hint.to_owned() });
     }
     let ending = |shown: Shown| shown.validity.is_some_and(|validity| validity.is_ending(now));
@@ -131,17 +131,17 @@ fn trouble(
     let (kind, what) = if let Some(nodes) = nodes(&|shown| shown.source == Source::Missing && !is_first_order) {
         (unserved, format!("{host} has no certificate on {nodes}"))
     } else if let Some(nodes) = nodes(&|shown| shown.validity.is_some_and(|validity| validity.expires <= now)) {
-        (unserved, format!("the certificate of {host} has expired on {nodes}"))
+        (unserved, format!("the certificate for {host} has expired on {nodes}"))
     } else {
         let left = time_left(status.expires?, now);
         let kind = at_once(Severity::AtRisk, "HTTPS_NOT_RENEWED");
         match nodes(&ending) {
-            Some(nodes) => (kind, format!("the certificate of {host} on {nodes} expires in {left}")),
+            Some(nodes) => (kind, format!("the certificate for {host} on {nodes} expires in {left}")),
             None if status.failures > 0 => {
                 // An order does not replace a file, so only ACME certificates count here.
                 let ordered = status.nodes.iter().filter(|node| node.source == Some(Source::Acme));
                 let left = ordered.filter_map(|node| node.expires).min().map_or(left, |end| time_left(end, now));
-                (kind, format!("the certificate of {host} expires in {left}"))
+                (kind, format!("the certificate for {host} expires in {left}"))
             }
             None => return None,
         }
@@ -150,7 +150,7 @@ fn trouble(
         (Some((cause, error)), _) => (
             format!("{} failed: {error}", plural(status.failures as usize, "order has", "orders have")),
             format!(
-                "{}. The order is repeated automatically, or at once by: postroad certificate renew {host}",
+                "{}. The order is retried automatically. To retry now: postroad certificate renew {host}",
                 cause.hint()
             ),
         ),
@@ -159,11 +159,11 @@ fn trouble(
             (why.to_owned(), hint.to_owned())
         }
         (None, _) if has_ending_file => {
-            ("it comes from a file".to_owned(), "Replace the file; the node reads it again by itself".to_owned())
+            ("it is loaded from a file".to_owned(), "Replace the file. The node reloads it automatically".to_owned())
         }
         (None, _) => (
-            "the new one is still on its way".to_owned(),
-            "If this lasts, check that the nodes reach a control node: postroad node list".to_owned(),
+            "the new certificate has not arrived yet".to_owned(),
+            "If this persists, check that the nodes can reach a control node: postroad node list".to_owned(),
         ),
     };
     Some(Trouble { kind, message: format!("{what}, and {why}"), hint })
@@ -224,10 +224,10 @@ mod tests {
             ("a.test", Source::Missing, 0, true, None, &[]),
             ("a.test", Source::File, 1, true, Some("an old failure"), &[]),
             ("a.test", Source::Missing, 0, false, None, &["no certificate on edge", "certificate enable"]),
-            ("*.a.test", Source::Missing, 0, true, None, &["cannot prove a wildcard", "http.certificates"]),
+            ("*.a.test", Source::Missing, 0, true, None, &["cannot validate a wildcard", "http.certificates"]),
             ("a.test", Source::NoListener, 0, true, None, &["http.listen_tls"]),
             ("a.test", Source::Missing, 0, true, Some("no DNS"), &["2 orders have failed: no DNS", "renew a.test"]),
-            ("a.test", Source::Missing, 0, true, Some("no DNS"), &["Check that each DNS record"]),
+            ("a.test", Source::Missing, 0, true, Some("no DNS"), &["Check that every DNS record"]),
             ("a.test", Source::Acme, 60, true, Some("away"), &["expires in 30 days", "away"]),
             ("a.test", Source::Acme, 70, false, None, &["expires in 20 days", "ACME is not enabled"]),
             ("a.test", Source::File, 89, false, None, &["expires in 24 hours", "Replace the file"]),

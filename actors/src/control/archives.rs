@@ -38,7 +38,7 @@ const DAMAGED_MAX: usize = 4;
 ///
 /// Fails if the node was started without a release store.
 pub fn store(context: &ControlContext) -> Result<&Arc<dyn ReleaseStore>, Refusal> {
-    let missing = || Refusal::new(code::RELEASE_UNAVAILABLE, "this node keeps no releases", "Ask another node");
+    let missing = || Refusal::new(code::RELEASE_UNAVAILABLE, "this node does not store releases", "Try another node");
     context.releases_here.as_ref().ok_or_else(missing)
 }
 
@@ -63,7 +63,7 @@ pub(super) async fn give(
         let context = Arc::clone(context);
         tokio::spawn(async move {
             if let Err(refusal) = (Download { context: &context, id, total: None, is_own: false }).run().await {
-                tracing::warn!(archive = %id, %refusal, "cannot fetch an archive that a node has asked for");
+                tracing::warn!(archive = %id, %refusal, "cannot fetch an archive that a node requested");
                 sleep(&*context.node.clock, RETRY_PAUSE).await;
             }
             drop(permit);
@@ -119,7 +119,7 @@ async fn ask(
     match answer.map_err(|error| error.to_string())? {
         ControlResponse::ArchivePart(part) => Ok(part),
         ControlResponse::Refused(refusal) => Err(format!("{source}: {}", refusal.message)),
-        _ => Err(format!("{source} gave an unexpected answer")),
+        _ => Err(format!("{source} sent an unexpected response")),
     }
 }
 
@@ -143,7 +143,7 @@ impl Download<'_> {
         let mut progressed = node.now();
         // Nodes start with different control nodes to spread the load.
         let mut first = node.me.0 as usize;
-        let mut why = "this node is connected to no control node".to_owned();
+        let mut why = "this node is not connected to any control node".to_owned();
         loop {
             if store.held(self.id).await?.is_whole {
                 return Ok(());
@@ -155,7 +155,7 @@ impl Download<'_> {
                     Ok(None) => return Ok(()),
                     Ok(Some(reason)) => why = reason,
                     Err(refusal) if refusal.code == code::RELEASE_DAMAGED && damaged + 1 < DAMAGED_MAX => {
-                        tracing::warn!(archive = %self.id, %source, "the fetched archive has a wrong hash");
+                        tracing::warn!(archive = %self.id, %source, "the downloaded archive has the wrong hash");
                         damaged += 1;
                         furthest = 0;
                         progressed = node.now();
@@ -170,8 +170,9 @@ impl Download<'_> {
                 progressed = node.now();
             }
             if !self.is_own || node.now().duration_since(progressed) >= ARCHIVE_STALL_MAX {
-                let hint = "Start the control nodes that are down, or upload it again: postroad update start ARCHIVE";
-                let message = format!("no control node has sent the archive: {why}");
+                let hint =
+                    "Start the control nodes that are down, or upload the archive again: postroad update start ARCHIVE";
+                let message = format!("cannot get the archive from any control node: {why}");
                 return Err(Refusal::new(code::RELEASE_UNAVAILABLE, message, hint));
             }
             sleep(&*node.clock, ROUND_PAUSE).await;
@@ -194,7 +195,7 @@ impl Download<'_> {
             // Reject short parts, with which a control node could keep this node busy forever.
             let expected = total.saturating_sub(held.bytes).min(ARCHIVE_PART_BYTES);
             if *known.get_or_insert(total) != total || bytes.len() as u64 != expected {
-                return Ok(Some(format!("{source} has sent a part of the wrong size")));
+                return Ok(Some(format!("{source} sent a chunk of the wrong size")));
             }
             held = store.append(id, total, held.bytes, bytes).await?;
         }

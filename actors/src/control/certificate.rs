@@ -56,9 +56,9 @@ pub(crate) enum RenewError {
 impl fmt::Display for RenewError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::NoControl => f.write_str("no control node is connected"),
+            Self::NoControl => f.write_str("not connected to any control node"),
             Self::Refused(node, refusal) => write!(f, "{node}: {refusal}"),
-            Self::Unexpected(node) => write!(f, "{node} gave an unexpected answer"),
+            Self::Unexpected(node) => write!(f, "{node} sent an unexpected response"),
             Self::Call(error) => error.fmt(f),
             Self::Join(error) => write!(f, "the certificate has expired: {error}"),
             Self::Socket(error) => write!(f, "cannot open a UDP socket: {error}"),
@@ -167,7 +167,9 @@ pub(crate) async fn resolve(network: &dyn Network, seeds: &[String]) -> (Vec<Vec
     let mut failed = Vec::new();
     for seed in seeds {
         match network.resolve(seed).await {
-            Ok(addresses) if addresses.is_empty() => failed.push((seed.clone(), "it has no address".to_owned())),
+            Ok(addresses) if addresses.is_empty() => {
+                failed.push((seed.clone(), "it does not resolve to an address".to_owned()))
+            }
             Ok(addresses) => found.push(addresses),
             Err(error) => failed.push((seed.clone(), error.to_string())),
         }
@@ -191,7 +193,7 @@ pub(crate) fn install(context: &NodeContext, chain: Vec<Vec<u8>>) -> Result<Cert
     context.credentials.identity.replace(identity);
     if before <= wall {
         let days = wall.since(before).as_secs() / 86_400;
-        tracing::warn!(days, "the certificate had expired, and this node has a new one");
+        tracing::warn!(days, "renewed this node's expired certificate");
     } else {
         tracing::info!(expires = certificate.expires.0, "certificate renewed");
     }

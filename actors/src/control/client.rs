@@ -56,12 +56,12 @@ pub enum ControlError {
 impl fmt::Display for ControlError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::NotUp => f.write_str("the node is not up"),
+            Self::NotUp => f.write_str("the node is not running"),
             Self::NoAddress(node) => write!(f, "{node} has no address"),
             Self::Dial(error) => error.fmt(f),
-            Self::Silent(node) => write!(f, "{node} did not answer"),
+            Self::Silent(node) => write!(f, "{node} did not respond"),
             Self::Call(error) => error.fmt(f),
-            Self::Older(node) => write!(f, "{node} runs an older release, which does not know this request"),
+            Self::Older(node) => write!(f, "{node} runs an older release that does not support this request"),
         }
     }
 }
@@ -210,7 +210,7 @@ impl RaftTransport for ControlTransport {
             match answer.map_err(|error| error.to_string())? {
                 ControlResponse::Raft { message } => Ok(message),
                 ControlResponse::Refused(refusal) => Err(refusal.to_string()),
-                _ => Err(format!("{to} gave an unexpected answer to a Raft message")),
+                _ => Err(format!("{to} sent an unexpected response to a Raft message")),
             }
         })
     }
@@ -245,7 +245,7 @@ async fn send_to_leader(context: &ControlContext, command: Command) -> Result<Ou
     loop {
         let leaderless = consensus.leaderless_for();
         if leaderless >= AWAIT_LEADER_TIMEOUT {
-            let found = format!("no control node has led with a majority for {} s", leaderless.as_secs());
+            let found = format!("the cluster has had no leader with a quorum for {} s", leaderless.as_secs());
             return Err(no_leader(&found, START_CONTROLS));
         }
         let refusal = match log_trace::propose(context, consensus, command.clone()).await {
@@ -258,7 +258,11 @@ async fn send_to_leader(context: &ControlContext, command: Command) -> Result<Ou
             Err(error @ ProposeError::NotLeader { leader: None }) => no_leader(&error.to_string(), START_CONTROLS),
             Err(ProposeError::Level(refusal)) => return Err(refusal),
             Err(error) => {
-                return Err(Refusal::new(error.code(), error.to_string(), "See postroad status, then try again"));
+                return Err(Refusal::new(
+                    error.code(),
+                    error.to_string(),
+                    "Check the cluster, then try again: postroad status",
+                ));
             }
         };
         if context.node.now() >= deadline {
@@ -319,7 +323,7 @@ pub async fn propose_own(context: &ControlContext, action: Action) -> Result<(),
     }
     let request = ControlRequest::Propose { command: Box::new(command) };
     let deadline = context.node.now().saturating_add(AWAIT_LEADER_TIMEOUT);
-    let mut last_failure = "this node is connected to no control node".to_owned();
+    let mut last_failure = "this node is not connected to any control node".to_owned();
     loop {
         for (control, connection) in context.connections() {
             let answer = connection.call_at(context.level(), &request, JOIN_ANSWER_TIMEOUT).await;
@@ -333,7 +337,7 @@ pub async fn propose_own(context: &ControlContext, action: Action) -> Result<(),
                     return Err(refusal);
                 }
                 Ok(ControlResponse::Refused(refusal)) => last_failure = refusal.to_string(),
-                Ok(_) => last_failure = format!("{control} did not reach the leader"),
+                Ok(_) => last_failure = format!("{control} could not reach the leader"),
                 Err(error) => match error.removal() {
                     Some(refusal) => return Err(refusal),
                     None => last_failure = format!("{control}: {error}"),
@@ -341,24 +345,24 @@ pub async fn propose_own(context: &ControlContext, action: Action) -> Result<(),
             }
         }
         if context.node.now() >= deadline {
-            let message = format!("no control node accepted it: {last_failure}");
-            return Err(Refusal::new(code::CONTROL_UNREACHABLE, message, "Try again when a control node answers"));
+            let message = format!("no control node accepted the command: {last_failure}");
+            return Err(Refusal::new(code::CONTROL_UNREACHABLE, message, "Try again when a control node is reachable"));
         }
         sleep(&*context.node.clock, ADMIT_PAUSE).await;
     }
 }
 
 /// The hint shown when there has been no leader for longer than an election should take.
-const START_CONTROLS: &str = "Start the control nodes that are down. See which they are, and how to go on if they are lost \
-                              for good: postroad status";
+const START_CONTROLS: &str = "Start the control nodes that are down. To see which are down, and how to recover if they \
+    are permanently lost: postroad status";
 
 fn outcome_unknown(leader: NodeId, found: &CallError) -> Refusal {
-    let message = format!("the leader {leader} did not answer ({found}): the command may still take effect");
-    Refusal::new(code::OUTCOME_UNKNOWN, message, "Check whether it did, then try again: postroad status")
+    let message = format!("the command may still take effect, but the leader {leader} did not respond ({found})");
+    Refusal::new(code::OUTCOME_UNKNOWN, message, "Check whether it took effect before you try again: postroad status")
 }
 
 fn no_leader(found: &str, hint: &str) -> Refusal {
-    Refusal::new(code::NO_LEADER, format!("the leader was not reached: {found}"), hint)
+    Refusal::new(code::NO_LEADER, format!("cannot reach the leader: {found}"), hint)
 }
 
 /// The error for an operation that only a control node can perform.
@@ -366,8 +370,8 @@ fn no_leader(found: &str, hint: &str) -> Refusal {
 pub fn not_control() -> Refusal {
     Refusal::new(
         code::NOT_CONTROL,
-        "this is not a control node, and only control nodes can change the cluster",
-        "Run the command on a control node; postroad status --verbose names them",
+        "only control nodes can change the cluster, and this node is not a control node",
+        "Run the command on a control node. To list them: postroad status --verbose",
     )
 }
 

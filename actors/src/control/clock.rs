@@ -44,7 +44,7 @@ pub(crate) async fn follow_corrections(context: Arc<ControlContext>) {
                 let seconds = jump.as_secs();
                 tracing::warn!(
                     seconds,
-                    "the cluster confirms that the host's clock was set forward, so this node follows"
+                    "the host's clock jumped forward and the cluster confirmed the new time; adopting it"
                 );
                 // The certificate may now be due for renewal.
                 if let Some(root) = addresses::node(&node.registry) {

@@ -87,7 +87,8 @@ impl Component for ControlContext {
         if let Some(group) = self.consensus.as_ref().filter(has_successor)
             && let Err(error) = group.step_down().await
         {
-            tracing::warn!(%error, "cannot step down before the handover, so the others will elect a leader");
+            tracing::warn!(%error, "cannot transfer leadership before the handover; the other control nodes will elect \
+                a leader");
         }
     }
 

@@ -76,7 +76,7 @@ impl ControlHandler {
 
     fn dial(&self, node: NodeId, address: String, me: &Me) {
         let context = Arc::clone(&self.context);
-        let reason = format!("{address} did not answer within {} s", DIAL_TIMEOUT.as_secs());
+        let reason = format!("{address} did not respond within {} s", DIAL_TIMEOUT.as_secs());
         let timed_out = Event::DialFailed { node, reason, removed: false };
         let work = async move {
             let expect = ExpectedPeer { node: Some(node), role: Role::Control };
@@ -209,7 +209,7 @@ async fn fetch_snapshots(context: &Arc<ControlContext>, connection: &Connection)
                 }
                 sleep(&*context.node.clock, CALL_TIMEOUT).await;
             }
-            Ok(_) => return "the control node gave an unexpected answer".to_owned(),
+            Ok(_) => return "the control node sent an unexpected response".to_owned(),
             Err(error) => return error.to_string(),
         }
     }
@@ -310,7 +310,7 @@ fn enter_trace(connection: &Connection, trace: Option<TraceId>) -> ContextGuard 
 /// Records the reason for `status`. Only the first rejection since the last accepted snapshot is logged.
 fn note_refused(context: &ControlContext, reason: &str, is_newer: bool) {
     if context.node.set_refused_snapshot(RefusedSnapshot { reason: reason.to_owned(), is_newer }) {
-        tracing::warn!(reason, "snapshot refused, the last good one stays in use");
+        tracing::warn!(reason, "snapshot rejected; keeping the last valid snapshot");
     }
 }
 
@@ -350,7 +350,7 @@ impl EffectHandler<ControlConnections> for ControlHandler {
         match effect {
             Effect::Dial { node, address } => self.dial(node, address, me),
             Effect::Use { node, connection } => self.start_using(node, connection, me),
-            Effect::Close { connection, .. } => self.close(connection, "not needed any more"),
+            Effect::Close { connection, .. } => self.close(connection, "no longer needed"),
             Effect::RetryAfter { node, after_ms } => {
                 let wait = self.context.node.clock.patience.retry_after(Duration::from_millis(after_ms));
                 me.set_timer_after(wait, node.0, Event::Retry { node });

@@ -205,7 +205,9 @@ impl ControlContext {
     pub fn dial_failures(&self) -> Vec<String> {
         let state = crate::addresses::control(&self.node.registry).and_then(|handle| handle.published());
         let nodes = state.iter().flat_map(|(state, _)| state.nodes.values());
-        nodes.map(|node| format!("{} ({})", node.address, node.failure.as_deref().unwrap_or("no answer yet"))).collect()
+        nodes
+            .map(|node| format!("{} ({})", node.address, node.failure.as_deref().unwrap_or("no response yet")))
+            .collect()
     }
 
     pub(super) fn connection_up(&self, node: NodeId, connection: Connection) {

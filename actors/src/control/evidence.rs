@@ -47,18 +47,20 @@ pub(super) async fn collect(
         return Ok(());
     }
     let _permit = share.page().await;
-    let silent = || Refusal::new(code::NODE_SILENT, "this node did not show its last snapshot", "It asks again");
+    let silent =
+        || Refusal::new(code::NODE_SILENT, "this node did not send its last snapshot", "It is retried automatically");
     let connection = inbound.get(peer.node).ok_or_else(silent)?;
     let answer = connection.call_at(context.level(), &ControlRequest::LastSnapshot, CALL_TIMEOUT).await;
     let state = group.state();
     let snapshot = match answer.map_err(|_| silent())? {
         ControlResponse::Snapshot(signed) => verify(&context.node, &state, peer, &signed),
-        _ => Err("it has not kept the signature".to_owned()),
+        _ => Err("the node did not keep the signature".to_owned()),
     };
     // An invalid snapshot is only logged. Rejecting the node would protect nothing, because it can always withhold its
     // snapshot.
     let snapshot = snapshot.inspect_err(|reason| {
-        tracing::warn!(node = %peer.node, reason, "the node's snapshot from before the restore proves nothing");
+        tracing::warn!(node = %peer.node, reason, "ignoring the node's snapshot from before the restore because it \
+            cannot be verified");
     });
     let Some(evidence) = snapshot.ok().and_then(|snapshot| state.evidence_of(&snapshot)) else { return Ok(()) };
     let action = Action::RestoreEvidence(Box::new(evidence));
@@ -68,7 +70,7 @@ pub(super) async fn collect(
     }
     // A follower responds from its own state, which may not have the entry yet.
     let applied = group.read_index().await;
-    applied.map(drop).map_err(|error| Refusal::new(code::NO_LEADER, error.to_string(), "It asks again"))
+    applied.map(drop).map_err(|error| Refusal::new(code::NO_LEADER, error.to_string(), "It is retried automatically"))
 }
 
 /// Checks that a control node from before the restore has signed the snapshot, for this peer and its key.
@@ -79,7 +81,7 @@ fn verify(
     signed: &SignedSnapshot,
 ) -> Result<ActiveSnapshot, String> {
     let restore = state.restore.as_ref().filter(|restore| signed.signer < restore.node);
-    let restore = restore.ok_or("its signer is not from before the restore")?;
+    let restore = restore.ok_or("it was not signed by a control node from before the restore")?;
     let revoked_nodes = state.revoked_nodes.difference(&restore.signers).copied().collect_set();
     let anchors = Anchors { revoked_nodes, ..node.stored_identity().anchors() };
     let held = verify_snapshot(signed, &anchors, None).map_err(|error| error.to_string())?.into_inner();

@@ -31,8 +31,10 @@ pub(super) async fn expel_revoked(context: Arc<ControlContext>, consensus: Conse
             sleep(&*context.node.clock, PAUSE).await;
             let Some(node) = revoked_member(&consensus) else { break };
             match consensus.remove(node).await {
-                Ok(()) => tracing::info!(%node, "a former control node has lost its place in the control plane"),
-                Err(error) => tracing::debug!(%node, %error, "cannot take the former control node out yet"),
+                Ok(()) => tracing::info!(%node, "removed a former control node from the control plane"),
+                Err(error) => {
+                    tracing::debug!(%node, %error, "cannot remove the former control node from the control plane yet")
+                }
             }
         }
     }

@@ -130,11 +130,11 @@ impl NodeShare {
     pub(crate) fn propose(&self, now: MonotonicTime) -> Result<MutexGuard<'_, VecDeque<MonotonicTime>>, Refusal> {
         let refuse = |found: String| Err(Refusal::new(code::TOO_MANY, found, "Try again in a minute"));
         let Ok(mut recent) = self.proposals.try_lock() else {
-            return refuse("another change by this node is under way".to_owned());
+            return refuse("another change from this node is in progress".to_owned());
         };
         recent.retain(|at| now.duration_since(*at) < PROPOSALS_WINDOW);
         if recent.len() >= PROPOSALS_PER_NODE_MAX {
-            return refuse(format!("this node has proposed {PROPOSALS_PER_NODE_MAX} changes within a minute"));
+            return refuse(format!("this node has reached its limit of {PROPOSALS_PER_NODE_MAX} changes per minute"));
         }
         recent.push_back(now);
         Ok(recent)

@@ -32,7 +32,10 @@ use crate::ports::sleep;
 pub fn still_runs(name: &Name) -> Refusal {
     Refusal::new(
         code::REENROLL_CONTROL,
-        format!("the control node {name} still runs, and a control node is re-enrolled only on an empty disk"),
+        format!(
+            "control node {name} is still running, and a control node can only be re-enrolled with an empty data \
+             directory"
+        ),
         format!("Stop {name}, move its data directory away, and run this command again"),
     )
 }
@@ -49,7 +52,7 @@ impl ControlService {
                 tracing::info!(%from, %node, "renewed the expired certificate of a node");
             }
             JoinOutcome::Answered { subject, refused: Some(code), .. } => {
-                tracing::warn!(%from, %subject, %code, "a join was refused");
+                tracing::warn!(%from, %subject, %code, "rejected a join request");
             }
             JoinOutcome::Nothing => tracing::debug!(%from, "join connection closed without a request"),
         }
@@ -72,8 +75,10 @@ impl ControlService {
         let name = &state.node(*node)?.name;
         Err(Refusal::new(
             code::REENROLL_OTHER_HOST,
-            format!("this token re-enrols {name} only from {host}, and the request came from {from}"),
-            format!("If that is its address now, create another token: postroad node re-enroll {name} --from {from}"),
+            format!("this token can only re-enroll {name} from {host}, but the request came from {from}"),
+            format!(
+                "If that is the node's new address, create a new token: postroad node re-enroll {name} --from {from}"
+            ),
         ))
     }
 
@@ -104,7 +109,7 @@ impl ControlService {
         self.issuer()?;
         let public = enrolment.public;
         let Outcome::Enrolled { node, roles } = self.propose(Action::Enrol { token, enrolment }, None).await? else {
-            return Err(Refusal::new(code::OUTCOME_UNKNOWN, "the join had an unexpected outcome", "Try again"));
+            return Err(Refusal::new(code::OUTCOME_UNKNOWN, "the join returned an unexpected result", "Try again"));
         };
         self.welcome(node, roles, public)
     }
@@ -113,7 +118,7 @@ impl ControlService {
         let Some(consensus) = &self.context.consensus else { return ControlResponse::Refused(client::not_control()) };
         let state = consensus.state();
         let Some(record) = state.nodes.get(&peer.node).filter(|record| record.public == public) else {
-            let message = "no node with this id has this key";
+            let message = "no node matches this ID and key";
             let hint = "Join again with a new token";
             return ControlResponse::Refused(Refusal::new(code::NODE_UNKNOWN, message, hint));
         };
@@ -160,7 +165,11 @@ impl JoinService for Joining<'_> {
         let state = self.service.context.consensus.as_ref().ok_or_else(client::not_control)?.state();
         let record = state.tokens.get(&token).ok_or_else(|| {
             let hint = "Create a token: postroad token create --role node";
-            Refusal::new(code::TOKEN_UNKNOWN, "this cluster did not create this token, or no longer remembers it", hint)
+            Refusal::new(
+                code::TOKEN_UNKNOWN,
+                "this token is unknown: it belongs to another cluster, or its record was deleted",
+                hint,
+            )
         })?;
         Ok(TokenVerifier::from_bytes(record.verifier.0))
     }

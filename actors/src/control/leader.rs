@@ -66,7 +66,7 @@ impl LeaderHandler {
             for action in changes.into_iter().filter(|action| action.needs_level() <= context.level()) {
                 let command = Command { at: node.wall(), proposer: node.me, expected: None, action };
                 if let Err(error) = log_trace::propose(&context, &consensus, command).await {
-                    tracing::debug!(%error, "an offline relay was not recorded, which the next renewal repeats");
+                    tracing::debug!(%error, "cannot record an offline relay; retrying at the next renewal");
                 }
             }
         });

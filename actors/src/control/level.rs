@@ -50,7 +50,7 @@ pub(super) async fn raise_when_due(context: Arc<ControlContext>, consensus: Cons
         let action = Action::LevelRaise { level: state.level.next(), last_node: state.last_node };
         let proposed = consensus.propose(Command { at: node.wall(), proposer: node.me, expected: None, action }).await;
         let level = state.level.next();
-        tracing::info!(%level, ?proposed, "proposed the next format level, which every node supports");
+        tracing::info!(%level, ?proposed, "proposed the next format level because every node supports it");
     }
 }
 
@@ -122,7 +122,7 @@ impl ControlService {
         while level < needed {
             if releases::behind(&survivors, &announced, level.next()).is_some() {
                 survivors.level = level;
-                let message = format!("this needs format level {needed}, and the cluster is at level {level}");
+                let message = format!("this requires format level {needed}, but the cluster is at level {level}");
                 return Err(releases::name_behind(&survivors, &announced, &message));
             }
             level = level.next();

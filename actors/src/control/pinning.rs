@@ -64,7 +64,7 @@ pub(super) async fn audit(context: Arc<ControlContext>) {
         context.pinning.noted.notified().await;
         let signer = lock(&context.pinning.signer).take();
         let named = signer.map(tracing::field::display);
-        tracing::error!(signer = named, "a snapshot falsely revokes control nodes, so their keys are pinned again");
+        tracing::error!(signer = named, "a snapshot revoked valid control nodes; pinning their keys again");
         stale_policy::tell_audit(&context, Action::AuditKeysPinned { signer }).await;
         sleep(&*context.node.clock, PINNING_AUDIT_INTERVAL).await;
     }

@@ -78,7 +78,7 @@ impl Waiter<'_> {
         let mut last = self.share.snapshot(self.clock, poll.have).await;
         let level = self.consensus.state().level;
         if self.reads < level {
-            let message = format!("the cluster is at format level {level}, which needs {}", level.releases());
+            let message = format!("the cluster is at format level {level}, which requires {}", level.releases());
             return Err(Refusal::new(code::LEVEL_UNSUPPORTED, message, "Upgrade this node"));
         }
         let (version, update) = self
@@ -88,7 +88,11 @@ impl Waiter<'_> {
         // This control node may have lost its role during the wait, and nobody would accept the grants that it just
         // signed.
         if !self.consensus.state().issuers.contains_key(&self.signer.node) {
-            return Err(Refusal::new(code::NOT_CERTIFIED, "this node signs no more", "Ask another control node"));
+            return Err(Refusal::new(
+                code::NOT_CERTIFIED,
+                "this control node no longer signs snapshots",
+                "Try another control node",
+            ));
         }
         *last = LastSnapshot { at: self.clock.now(), version };
         Ok(Some(SnapshotUpdate { trace: self.consensus.newest_trace(confirmed.0, version.0), ..update }))

@@ -41,28 +41,31 @@ pub(super) fn find(status: &Status, input: &StatusInput<'_>, collector: &mut Pro
         input.agreed.as_ref().and_then(|state| state.restore.as_ref()).filter(|restore| !restore.is_accepted)
     {
         let found = match restore.findings.len() + restore.held.len() {
-            0 => "no node has shown a later change so far".to_owned(),
-            count => format!("nodes have shown {} after it", crate::problem::plural(count, "change", "changes")),
+            0 => "no node has reported a later change so far".to_owned(),
+            count => format!(
+                "nodes have reported {} made after the backup",
+                crate::problem::plural(count, "change", "changes")
+            ),
         };
         let message = format!("the cluster was restored from a backup, and {found}");
-        let hint = "Its nodes get no new secrets or certificates until you have read the report and accepted it: \
-                    postroad control restore-report";
+        let hint = "Nodes get no new secrets or certificates until you review and accept the restore report: postroad \
+            control restore-report";
         collector.add(at_once(Severity::Degraded, "RESTORE_NOT_ACCEPTED").since(restore.at), "restore", message, hint);
     }
     if status.unpromoted {
         let name = input.names.get(&input.me).map_or("NAME", |name| name.as_str());
-        let message = "this control node has joined but is not promoted: it neither votes nor signs yet";
-        let hint = format!("On {name}: postroad control promote {name} --authority FILE");
+        let message = "this control node cannot vote or sign yet, because it has not been promoted";
+        let hint = format!("Promote it on {name}: postroad control promote {name} --authority FILE");
         collector.add_own(at_once(Severity::AtRisk, "CONTROL_NOT_PROMOTED"), "control", message, hint);
     }
     if let Some(first) = status.secrets_without_key.first() {
         let message = format!(
-            "this control node lacks a key of these secrets, so no node gets it from here: {}",
+            "this control node cannot deliver these secrets to nodes, because it is missing their keys: {}",
             some(status.secrets_without_key.iter().map(ToString::to_string))
         );
         let hint = format!(
-            "Bring back the other control nodes. If they are lost, set each value again: postroad secret set {first} \
-             --file FILE"
+            "Bring the other control nodes back online. If they are permanently lost, set each secret again: postroad \
+             secret set {first} --file FILE"
         );
         collector.add_own(lasting(Severity::AtRisk, "SECRET_KEY_MISSING"), "secrets", message, hint);
     }
@@ -73,35 +76,40 @@ fn group(collector: &mut ProblemCollector<'_>, control: &ControlView, input: &St
     if let Some(why) = &control.stopped {
         let name = input.name(control.seen_by);
         let message = format!("Raft has stopped on control node {name}: {why}");
-        let hint = format!("On {name}, remove the cause. Restart the node if it does not return by itself");
+        let hint = format!("Fix the cause on {name}. If the node does not recover automatically, restart it");
         collector.add(at_once(Severity::Failing, "CONTROL_STOPPED"), "control", message, hint);
     }
     if control.leader.is_none() {
         let voters: Vec<&str> = control.voters().map(|member| member.name.as_str()).collect();
         let situation = if control.stopped.is_some() {
-            "this control node has stopped, so it knows no leader"
+            "this control node has stopped and does not know the leader"
         } else {
-            "no control node leads: nothing can be changed and no node can join, but links keep working"
+            "the cluster has no leader: changes and joins are blocked, but links keep working"
         };
         let message = format!("{situation}; the voting control nodes are {}", some(&voters));
         let others = control.voters().filter(|member| member.id != input.me);
         let lost: Vec<&str> = others.map(|member| member.name.as_str()).collect();
         let mut hint = match voters[..] {
-            [only] => format!("Make sure that {only} runs and can be reached: postroad status, on {only}"),
+            [only] => format!("On {only}, check that the node is running and reachable: postroad status"),
             _ => {
-                "Make sure that more than half of them run and reach each other, then: postroad control list".to_owned()
+                "Make sure that a majority of them are running and can reach each other, then check: postroad control \
+                 list"
+                    .to_owned()
             }
         };
         // Do not advise a node that the others have removed to start a second cluster.
         if collector.has("CONTROL_DISOWNED") {
-            "Another control node refuses this one as removed. If that is right, switch this node off"
+            "Another control node reports that this node was removed. If that is correct, shut this node down"
                 .clone_into(&mut hint);
         } else if control.stopped.is_some() && !lost.is_empty() {
-            hint = format!("The others may have a leader: postroad status, on {}", lost.join(" or "));
+            hint = format!(
+                "The other control nodes may still have a leader. Check on {}: postroad status",
+                lost.join(" or ")
+            );
         } else if !lost.is_empty() {
             hint = format!(
-                "{hint}. If no majority can ever return: {}stop the control nodes that are left, and run on {}: \
-                 postroad control recover --lost {}",
+                "{hint}. If quorum is permanently lost: {}stop the remaining control nodes and run on {}: postroad \
+                 control recover --lost {}",
                 recover_or(input, &lost.join(" --off ")),
                 input.name(input.me),
                 lost.join(" --lost ")
@@ -109,8 +117,9 @@ fn group(collector: &mut ProblemCollector<'_>, control: &ControlView, input: &St
         }
         collector.add(at_once(Severity::Failing, "CONTROL_NO_LEADER"), "control", message, hint);
     } else if input.present.is_none() {
-        let message = "the leader does not answer this node, so this status lacks what other nodes have reported";
-        let hint = "Find the leader with postroad control list, then run postroad status there";
+        let message =
+            "this status is missing the other nodes' reports, because the leader is not responding to this node";
+        let hint = "Run postroad status on the leader. To find the leader: postroad control list";
         collector.add(lasting(Severity::Degraded, "CONTROL_LEADER_SILENT"), "control", message, hint);
     }
     // A stopped member hears from nobody, so it would report every other member as lost.
@@ -125,12 +134,15 @@ fn group(collector: &mut ProblemCollector<'_>, control: &ControlView, input: &St
     let voters = control.voters().count();
     if voters < VOTERS_SAFE {
         let message = match voters {
-            1 => "there is one voting control node: while it is down nothing can be changed, and losing its disk \
-                 loses the cluster's state"
+            1 => "there is only one voting control node: changes are blocked while it is down, and the cluster state \
+                is lost if its disk fails"
                 .to_owned(),
-            _ => format!("there are {voters} voting control nodes: while either is down, nothing can be changed"),
+            _ => format!("there are only {voters} voting control nodes: changes are blocked while either is down"),
         };
-        let hint = format!("Three control nodes survive the loss of one. {}", way_to_three_voters(control, input));
+        let hint = format!(
+            "With three control nodes, the cluster survives the loss of one. {}",
+            way_to_three_voters(control, input)
+        );
         collector.add(at_once(Severity::AtRisk, "CONTROL_FEW_VOTERS"), "control", message, hint);
     }
 }
@@ -138,13 +150,13 @@ fn group(collector: &mut ProblemCollector<'_>, control: &ControlView, input: &St
 /// Suggests the next step toward three voters with the fleet's existing hosts, in the order that `setup` would use.
 fn way_to_three_voters(control: &ControlView, input: &StatusInput<'_>) -> String {
     if let Some(lost) = control.members.iter().find(|member| input.awaits_host(member.id)) {
-        return format!("Put a host in the place of a lost one: {}", replacement(input, &lost.name));
+        return format!("Replace the lost host: {}", replacement(input, &lost.name));
     }
     let missing = VOTERS_SAFE.saturating_sub(control.members.len());
     if missing == 0
         && let Some(Member { name, .. }) = control.members.iter().find(|member| !member.votes)
     {
-        return format!("Give {name} a vote: postroad control promote {name} --authority FILE");
+        return format!("Make {name} a voter: postroad control promote {name} --authority FILE");
     }
     let mut nodes = input.agreed.iter().flat_map(|state| &state.nodes);
     let plain = nodes.find(|(id, node)| {
@@ -152,10 +164,13 @@ fn way_to_three_voters(control: &ControlView, input: &StatusInput<'_>) -> String
     });
     let add = format!("postroad node add {}", vec!["root@HOST"; missing].join(" "));
     let Some((_, node)) = plain else {
-        return format!("Add more: {add}; or invite one by hand: postroad token create --role control");
+        return format!("Add more: {add}; or create a join token manually: postroad token create --role control");
     };
     let advertise = if node.advertised.is_some() { "" } else { " --advertise HOST:9443" };
-    format!("Add more: {add}; or make {0} one: postroad node role {0} control{advertise} --authority FILE", node.name)
+    format!(
+        "Add more: {add}; or make {0} a control node: postroad node role {0} control{advertise} --authority FILE",
+        node.name
+    )
 }
 
 /// Returns the `recover` command for the operator's machine, which a hint lists before the manual steps. `off` is the
@@ -163,7 +178,7 @@ fn way_to_three_voters(control: &ControlView, input: &StatusInput<'_>) -> String
 fn recover_or(input: &StatusInput<'_>, off: &str) -> String {
     let state = input.agreed.as_ref().filter(|state| state.level >= Level(4));
     match state.and_then(|state| state.cluster.as_ref()) {
-        Some(cluster) => format!("postroad recover {cluster} --off {off}; or by hand, "),
+        Some(cluster) => format!("postroad recover {cluster} --off {off}; or manually, "),
         None => String::new(),
     }
 }
@@ -179,19 +194,19 @@ fn member(collector: &mut ProblemCollector<'_>, member: &Member, input: &StatusI
     if member.live == Some(false) && member.learns {
         let severity = if member.votes { Severity::Degraded } else { Severity::AtRisk };
         let silence = member.silent_ms.map_or_else(
-            || "has not answered this leader".to_owned(),
-            |silent| format!("has not answered for {} s", silent / 1_000),
+            || "is unreachable from the current leader".to_owned(),
+            |silent| format!("has been unreachable for {} s", silent / 1_000),
         );
         let message = format!("control node {name} {silence}");
         let hint = format!(
-            "Check whether it runs: postroad status, on {name}; to replace its host or disk: {}; to do \
-             without it: postroad control remove {name}",
+            "On {name}, check whether the node is running: postroad status. To replace its host or disk: {}. To remove \
+             it from the cluster: postroad control remove {name}",
             replacement(input, name)
         );
         collector.add(at_once(severity, "CONTROL_SILENT"), subject.clone(), message, hint);
     } else if member.lag_entries.is_some_and(|lag| lag > RAFT_PROMOTE_LAG_MAX) {
         let lag = member.lag_entries.unwrap_or_default();
-        let message = format!("control node {name} is {lag} entries behind");
+        let message = format!("control node {name} is {lag} log entries behind the leader");
         collector.add(
             lasting(Severity::AtRisk, "CONTROL_BEHIND"),
             subject.clone(),
@@ -201,12 +216,12 @@ fn member(collector: &mut ProblemCollector<'_>, member: &Member, input: &StatusI
     }
     if member.reverted_ms.is_some_and(|ms| u128::from(ms) < REVERSION_SHOWN.as_millis()) {
         let message = format!(
-            "control node {name} had lost entries that it had acknowledged, and the leader has sent them again: its data \
-             directory was restored from a copy, or its disk does not keep what it has synced"
+            "control node {name} lost log entries that it had acknowledged, and the leader resent them: either its \
+             data directory was restored from a copy, or its disk loses synced writes"
         );
         let hint = format!(
-            "Never restore a control node's data directory. If it was not restored, its disk is faulty, so remove \
-             the node: postroad control remove {name}"
+            "Never restore a control node's data directory from a copy. If nobody restored it, the disk is faulty and \
+             you should remove the node: postroad control remove {name}"
         );
         collector.add(at_once(Severity::AtRisk, "CONTROL_LOG_REVERTED"), subject, message, hint);
     }
@@ -219,12 +234,12 @@ fn promotion(collector: &mut ProblemCollector<'_>, member: &Member, joined: usiz
     if !member.certified || !member.votes && !awaits_third {
         let name = &member.name;
         let missing = match (member.votes, member.certified) {
-            (false, false) => "neither votes nor signs yet",
-            (false, true) => "does not vote",
-            _ => "votes, but may not sign, so nodes get no snapshots or certificates from it",
+            (false, false) => "cannot vote or sign yet",
+            (false, true) => "is not a voter",
+            _ => "can vote, but is not certified to sign snapshots or issue certificates",
         };
-        let message = format!("control node {name} has joined and {missing}");
-        let when = if awaits_third { "Once a third control node has joined, on" } else { "On" };
+        let message = format!("control node {name} {missing}");
+        let when = if awaits_third { "After a third control node has joined, run on" } else { "On" };
         let hint = format!("{when} {name}: postroad control promote {name} --authority FILE");
         collector.add(at_once(Severity::AtRisk, "CONTROL_NOT_PROMOTED"), format!("control {name}"), message, hint);
     }
@@ -239,20 +254,21 @@ fn silent_nodes(collector: &mut ProblemCollector<'_>, status: &Status, input: &S
     let silent = status.nodes.iter().filter(|node| input.is_silent(node.id) && !known.contains(&node.id));
     for NodeSummary { id, name, .. } in silent {
         if input.awaits_host(*id) {
-            let message = format!("the host of {name} was lost, and what depends on it waits for a new host");
+            let message =
+                format!("the host of {name} was lost, and everything that depends on it is waiting for a replacement");
             let hint = format!(
-                "Put a host in its place: {}; or give that up: postroad node remove {name} --force",
+                "Replace the host: {}. To remove the node instead: postroad node remove {name} --force",
                 replacement(input, name.as_str())
             );
             collector.add(at_once(Severity::Degraded, "NODE_SILENT"), format!("node {name}"), message, hint);
             continue;
         }
-        let message = format!("node {name} does not report to the control nodes: it is down or cut off");
-        let check = format!("Check whether it runs: postroad status, on {name}");
+        let message = format!("node {name} is down or unreachable: it is not reporting to the control nodes");
+        let check = format!("On {name}, check whether the node is running: postroad status");
         // Without a leader, no node can be enrolled or removed.
         let hint = if has_leader {
             format!(
-                "{check}; to replace its host or disk: {}; to do without it: postroad node remove {name}",
+                "{check}. To replace its host or disk: {}. To remove it from the cluster: postroad node remove {name}",
                 replacement(input, name.as_str())
             )
         } else {
@@ -269,17 +285,17 @@ fn lost_voters(collector: &mut ProblemCollector<'_>, input: &StatusInput<'_>) {
     let relays = state.relays();
     let running = relays.iter().filter(|(relay, view)| !view.draining && !input.is_silent(**relay)).count();
     let hint = match relays.iter().find(|(relay, _)| input.awaits_host(**relay)) {
-        Some((_, lost)) => format!("Put a host in the place of a lost one: {}", replacement(input, lost.name.as_str())),
+        Some((_, lost)) => format!("Replace the lost host: {}", replacement(input, lost.name.as_str())),
         None if relays.len() < VOTERS_MIN => {
-            "Add hosts, whose first three are relays: postroad node add root@HOST".to_owned()
+            "Add hosts (the first three become relays): postroad node add root@HOST".to_owned()
         }
-        None => "Start or resume the other relays: postroad relay list".to_owned(),
+        None => "Start or resume the other relays. To see their state: postroad relay list".to_owned(),
     };
     let with_host = relays.keys().filter(|relay| !input.awaits_host(**relay)).count();
     let outlook = if with_host < VOTERS_MIN && state.level >= Level(4) {
-        "it goes on without a lease in about a minute, if one of its nodes reports".to_owned()
+        "it will resume without a lease in about a minute, provided that one of its nodes is online".to_owned()
     } else {
-        format!("it gets new ones about a minute after {VOTERS_MIN} relays run, and there are {running} now")
+        format!("it gets new voters about a minute after {VOTERS_MIN} relays are running (currently {running})")
     };
     let is_left = |voter: &&VoterId| state.nodes.contains_key(&voter.relay());
     let is_lost =
@@ -287,7 +303,7 @@ fn lost_voters(collector: &mut ProblemCollector<'_>, input: &StatusInput<'_>) {
     let strict = state.workloads.workloads.iter().filter(|(_, record)| record.has_lease() && record.is_wanted());
     for (name, record) in strict {
         if running < VOTERS_MIN && is_lost(record) {
-            let message = format!("workload {name} cannot run, since most of its voters were lost: {outlook}");
+            let message = format!("workload {name} cannot run because most of its voters were lost: {outlook}");
             collector.add(
                 at_once(Severity::Failing, "WORKLOAD_VOTERS_LOST"),
                 format!("workload {name}"),
@@ -316,22 +332,24 @@ fn snapshots(collector: &mut ProblemCollector<'_>, input: &StatusInput<'_>) {
         }
         if let Some(release) = release.filter(|release| release.level < state.level) {
             let message = format!(
-                "node {name} runs release {}, which reads format level {}, and the cluster is at level {}: it \
-                 gets no changes and keeps running on its last snapshot",
+                "node {name} receives no changes and keeps running on its last snapshot: its release {} only supports \
+                 format level {}, but the cluster is at level {}",
                 release.version, release.level, state.level
             );
-            let hint = format!("Start {name} with {}; its data directory stays as it is", state.level.releases());
+            let hint = format!("Start {name} with {}. You can keep its data directory", state.level.releases());
             collector.add(at_once(Severity::Degraded, "NODE_LEVEL_BEHIND"), subject, message, hint);
         } else if held < state.version {
             // In a busy cluster every report lags a little, but does not stay at the same version for long.
             let since = input.seen.since(format_args!("{node} holds the outdated {held}"), input.now);
             if input.heard.get(node).is_some_and(|heard| heard.since(since) >= SNAPSHOT_LAG_MAX) {
                 let message = format!(
-                    "node {name} applies no snapshots: it has {held} and the cluster {}, so changes do not take effect there",
+                    "changes are not taking effect on node {name}: it is stuck at snapshot {held}, but the cluster is \
+                     at {}",
                     state.version
                 );
                 let hint = format!(
-                    "If postroad node list shows an older release for {name}, upgrade it; otherwise postroad status on {name} says why"
+                    "Upgrade {name} if postroad node list shows an older release for it. Otherwise, find the cause on \
+                     {name}: postroad status"
                 );
                 collector.add(at_once(Severity::Degraded, "NODE_SNAPSHOT_BEHIND").since(since), subject, message, hint);
             }
@@ -363,14 +381,14 @@ fn clocks(collector: &mut ProblemCollector<'_>, input: &StatusInput<'_>) {
         };
         let side = if ahead > 0 { "ahead of" } else { "behind" };
         let (severity, effect) = if by > CLOCK_AHEAD_MAX {
-            (Severity::Degraded, "certificates and policies count as expired, or as not valid yet")
+            (Severity::Degraded, "certificates and policies are treated as expired or not yet valid")
         } else {
-            (Severity::AtRisk, "at a difference of one hour, certificates and policies stop working there")
+            (Severity::AtRisk, "certificates and policies stop working on that node if the difference reaches one hour")
         };
-        let message = format!("the clock of node {name} is {far} {side} those of most nodes: {effect}");
+        let message = format!("the clock on node {name} is {far} {side} most other nodes: {effect}");
         let hint = format!(
-            "On {name}, timedatectl shows whether the clock is synchronized; if it is not, install chrony or enable \
-             systemd-timesyncd"
+            "On {name}, run timedatectl to check whether the clock is synchronized. If it is not, install chrony or \
+             enable systemd-timesyncd"
         );
         collector.add(at_once(severity, "CLOCK_WRONG"), format!("node {name}"), message, hint);
     }
@@ -385,11 +403,12 @@ fn connections(collector: &mut ProblemCollector<'_>, controls: &[ControlConnecti
         format!("{} at {}: {failure}", control.name, control.address)
     };
     let message = format!(
-        "no control node answers ({}): nothing can be changed here, but links keep working from the last snapshot",
+        "no control node is reachable ({}): changes from this node are blocked, but links keep working from the last \
+         snapshot",
         some(controls.iter().map(reason))
     );
-    let hint = "Check that UDP reaches them, and that they run: postroad control list, on one of them. If the \
-                cluster was restored at a new address: postroad control connect HOST:PORT";
+    let hint = "Check that UDP traffic can reach the control nodes. On one of them, check that they are running: \
+        postroad control list. If the cluster was restored at a new address: postroad control connect HOST:PORT";
     collector.add_own(lasting(Severity::Degraded, "CONTROL_UNREACHABLE"), "control", message, hint);
 }
 

@@ -53,20 +53,24 @@ fn refused(code: Code, message: impl Into<String>, hint: &str) -> Refusal {
 
 pub(super) fn unexpected() -> Refusal {
     let hint = "Check that all nodes run the same release: postroad node list";
-    refused(code::REMOTE_ANSWER_UNEXPECTED, "the node gave an unexpected answer", hint)
+    refused(code::REMOTE_ANSWER_UNEXPECTED, "the node sent an unexpected response", hint)
 }
 
 pub(super) fn protected(context: &ControlContext) -> Refusal {
-    let message = format!("{} is protected, so the cluster cannot have it act", context.node.name);
-    refused(code::RELAY_PROTECTED, message, "Ask the owner of its host to run the command there")
+    let message = format!("{} is protected and does not accept commands from the cluster", context.node.name);
+    refused(code::RELAY_PROTECTED, message, "Ask the host's owner to run the command on that host")
 }
 
 pub(super) fn no_api() -> Refusal {
-    refused(code::NO_API, "this node serves no API", "It may have just started; try again")
+    refused(code::NO_API, "this node's API is not available", "The node may have just started. Try again")
 }
 
 pub(super) fn only_for_control() -> Refusal {
-    refused(code::NOT_CONTROL, "this node answers only control nodes, and only for itself", "Ask a control node")
+    refused(
+        code::NOT_CONTROL,
+        "this node only accepts requests that come from a control node and are addressed to it",
+        "Send the request to a control node",
+    )
 }
 
 fn api_response(response: ControlResponse) -> Result<RemoteResponse, Refusal> {
@@ -97,7 +101,7 @@ async fn own(context: &ControlContext, call: RemoteCall) -> Result<RemoteRespons
     if !api.is_open_to_nodes(method, &path) {
         return Err(refused(
             code::REMOTE_NOT_ALLOWED,
-            "other nodes may only read pages",
+            "other nodes have read-only access",
             "Run the command on that node",
         ));
     }
@@ -142,7 +146,7 @@ pub(crate) async fn call_from_control(
     let Ok(_permit) = dialled.requests.try_acquire() else {
         return Err(refused(
             code::REMOTE_BUSY,
-            format!("{PAGE_REQUESTS_MAX} requests to other nodes are under way"),
+            format!("{PAGE_REQUESTS_MAX} requests to other nodes are already in progress"),
             "Try again",
         ));
     };
@@ -155,7 +159,7 @@ pub(crate) async fn call_from_control(
     }
     let silent = refused(
         code::NODE_SILENT,
-        format!("{node} is connected to no control node that answers"),
+        format!("{node} is not connected to any reachable control node"),
         "Check that the node is running",
     );
     if passed_on {
@@ -204,7 +208,7 @@ pub async fn call_from_node(context: &ControlContext, node: NodeId, path: String
     }
     let mut last = refused(
         code::CONTROL_UNREACHABLE,
-        "no control node is connected, and other nodes are reached through them",
+        "cannot reach other nodes because this node is not connected to any control node",
         "",
     );
     for (_, connection) in context.connections() {

@@ -127,6 +127,6 @@ async fn propose(context: &ControlContext, connection: &Connection, actions: Vec
         let request = ControlRequest::Propose { command };
         let proposed = connection.call_at::<_, ControlResponse>(context.level(), &request, CALL_TIMEOUT).await;
         // Without quorum, the action is proposed again with the next report.
-        tracing::debug!(?proposed, "proposed a change that this node has observed");
+        tracing::debug!(?proposed, "proposed a change that this node observed");
     }
 }

@@ -30,7 +30,7 @@ impl PreviousReports {
         let mut all = lock(&self.0);
         let bytes = delta.apply(&all.remove(&node).unwrap_or_default(), REPORT_BYTES_MAX);
         let Some((report, bytes)) = bytes.and_then(|bytes| Some((codec::decode(&bytes).ok()?, bytes))) else {
-            let found = format!("the report of {node} does not follow the previous one, or is too large");
+            let found = format!("the report from {node} is out of sequence or too large");
             return Err(Refusal::new(code::OTHER, found, "Check that both nodes run the same release"));
         };
         all.insert(node, bytes);

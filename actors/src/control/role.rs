@@ -71,7 +71,7 @@ pub(crate) async fn follow(control: Arc<ControlContext>, running: Role) {
             let failure = adopt(&control, running, accepted.content.me.roles.clone()).await.err();
             let before = std::mem::replace(&mut *lock(&control.role.obstacle), failure.clone());
             if let Some(reason) = failure.filter(|reason| before.as_ref() != Some(reason)) {
-                tracing::warn!(reason, "this node cannot take its new role yet");
+                tracing::warn!(reason, "this node cannot switch to its new role yet");
             }
         }
         sleep(&*node.clock, pause).await;
@@ -86,7 +86,7 @@ async fn adopt(control: &ControlContext, running: Role, roles: BTreeSet<Role>) -
     // not be enough to make the others erase their keys (RP-51).
     let votes = |group: &Consensus| group.leader().is_some() && group.status().voters.contains_key(&node.me);
     if role != Role::Control && control.group().is_some_and(votes) {
-        return Err("it still votes in the control plane".to_owned());
+        return Err("it is still a voter in the control plane".to_owned());
     }
     if running == Role::Node && role != Role::Node {
         check_port(node)?;
@@ -99,7 +99,7 @@ async fn adopt(control: &ControlContext, running: Role, roles: BTreeSet<Role>) -
     let peer = issued.peer_identity();
     let others = roles.iter().filter(|role| **role != Role::Control);
     if peer.node != node.me || !peer.roles.iter().eq(others) {
-        return Err("the control node that has issued its certificate is behind".to_owned());
+        return Err("the control node that issued its certificate is not up to date".to_owned());
     }
     let mut next = identity;
     next.set_roles(roles.clone(), chain.clone());
@@ -107,7 +107,7 @@ async fn adopt(control: &ControlContext, running: Role, roles: BTreeSet<Role>) -
     next.save(&node.store).map_err(|error| error.to_string())?;
     node.update_identity(|stored| stored.set_roles(roles, chain)).map_err(|error| error.to_string())?;
     node.credentials.identity.replace(issued);
-    tracing::info!(%role, "this node has another role, with which its next worker starts");
+    tracing::info!(%role, "this node's role changed; the next worker will start with the new role");
     control.role.stored.notify_waiters();
     Ok(())
 }

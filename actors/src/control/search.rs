@@ -32,7 +32,7 @@ pub(crate) fn add_control(context: &ControlContext, control: NodeId, address: &s
     if is_known || !context.connections().is_empty() || addresses.len() >= 2 * CONTROLS_MAX {
         return;
     }
-    tracing::warn!(%control, address, "found a control node that the last snapshot does not name");
+    tracing::warn!(%control, address, "found a control node that is not in the last snapshot");
     addresses.insert(control, address.to_owned());
     if let Err(error) = context.node.update_identity(|stored| stored.controls.clone_from(&addresses)) {
         tracing::error!(%error, "cannot store the control nodes' addresses");
@@ -55,14 +55,14 @@ async fn connect(node: &NodeContext, peer: Option<NodeId>, address: &str, protoc
 async fn ask(node: &NodeContext, relay: NodeId, address: &str, request: &DirectoryRequest) -> Option<(NodeId, String)> {
     let connection = connect(node, Some(relay), address, Protocol::Directory).await?;
     let answer = connection.call::<DirectoryRequest, DirectoryResponse>(request, CALL_TIMEOUT).await;
-    connection.close(CloseCode::Done, "the relay was asked for a control node");
+    connection.close(CloseCode::Done, "asked the relay for a control node");
     answer.ok()?.control
 }
 
 /// Returns the ID of this cluster's control node at an address, if one responds.
 pub(crate) async fn control_at(node: &NodeContext, address: &str) -> Option<NodeId> {
     let connection = connect(node, None, address, Protocol::Control).await?;
-    connection.close(CloseCode::Done, "the control node's address was checked");
+    connection.close(CloseCode::Done, "checked the control node's address");
     Some(connection.node())
 }
 
@@ -112,7 +112,7 @@ pub(crate) async fn serve(context: Arc<ControlContext>, connection: Connection) 
     tokio::select! {
         biased;
         _ = connection.serve::<DirectoryRequest, DirectoryResponse, _, _>(handler) => {}
-        () = sleep(&*context.node.clock, CALL_TIMEOUT * 2) => connection.close(CloseCode::Done, "the time is over"),
+        () = sleep(&*context.node.clock, CALL_TIMEOUT * 2) => connection.close(CloseCode::Done, "timed out"),
     }
 }
 

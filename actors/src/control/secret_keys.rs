@@ -225,12 +225,16 @@ pub(super) fn give(context: &ControlContext, peer: &PeerIdentity, mut ids: BTree
 pub(super) async fn store(context: &ControlContext, id: SecretKeyId, key: SecretKeyBytes) -> Result<(), Refusal> {
     let keyring = &context.node.keyring;
     if keyring.ids().len() >= KEYS_HELD_MAX {
-        let found = format!("{} holds {KEYS_HELD_MAX} keys of secrets, which is the limit", context.node.name);
-        return Err(Refusal::new(code::TOO_MANY, found, "Try again in 10 minutes, when unused keys are deleted"));
+        let found = format!("{} has reached its limit of {KEYS_HELD_MAX} keys for secrets", context.node.name);
+        return Err(Refusal::new(
+            code::TOO_MANY,
+            found,
+            "Try again in 10 minutes, after unused keys have been deleted",
+        ));
     }
     keyring.add(SecretKey::received(id, key));
     keyring.store().await.map_err(|error| {
         let found = format!("{} cannot store the secret's key: {error}", context.node.name);
-        Refusal::new(code::SECRET_KEY_NOT_STORED, found, "Check the disk of its data directory")
+        Refusal::new(code::SECRET_KEY_NOT_STORED, found, "Check the disk that holds its data directory")
     })
 }

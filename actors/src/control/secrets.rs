@@ -110,7 +110,7 @@ impl ControlPlane for ControlContext {
             match client::propose(self, Command { at, proposer, expected: None, action }).await? {
                 Outcome::Done { version } => Ok(version),
                 Outcome::Refused(refusal) => Err(refusal),
-                _ => Err(Refusal::new(code::OUTCOME_UNKNOWN, "the command had an unexpected outcome", "Try again")),
+                _ => Err(Refusal::new(code::OUTCOME_UNKNOWN, "the command returned an unexpected result", "Try again")),
             }
         })
     }
@@ -172,12 +172,12 @@ async fn store_on_majority(context: &ControlContext, group: &Consensus, key: &Se
         return Ok(());
     }
     let found = format!(
-        "nothing was changed: only {} of {voters} voting control nodes have stored the key of the encrypted value",
+        "nothing was changed: only {} of {voters} voting control nodes stored the value's encryption key",
         voters - lacking.len()
     );
     Err(Refusal::new(
         code::SECRET_KEY_NOT_STORED,
         found,
-        "See which control nodes are down or cannot write: postroad status",
+        "Check which control nodes are down or cannot write to disk: postroad status",
     ))
 }

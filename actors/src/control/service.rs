@@ -227,13 +227,13 @@ impl ControlService {
                         let (status, body) = api.answer(method, path, body).await;
                         ControlResponse::Api { status, body }
                     }
-                    None => refused(code::NO_API, "this control node serves no API", "Ask another control node"),
+                    None => refused(code::NO_API, "this control node has no API", "Try another control node"),
                 }
             }
             ControlRequest::PageGet { path, .. } if !may_read(peer, self.context.api().map(AsRef::as_ref), &path) => {
                 refused(
                     code::NOT_ALLOWED,
-                    "only operators and control nodes may read the output of workloads",
+                    "only operators and control nodes can read the output of workloads",
                     "Run the command on a control node, or on the host itself",
                 )
             }
@@ -251,8 +251,8 @@ impl ControlService {
             }
             _ => refused(
                 code::ROLE_MISSING,
-                "only control nodes may ask this",
-                "Use a certificate with the role control",
+                "only control nodes can make this request",
+                "Use a certificate with the control role",
             ),
         }
     }
@@ -266,7 +266,7 @@ impl ControlService {
         let is_revoked = |group: &postroad_raft::Consensus| group.state().revoked_nodes.contains(&peer.node);
         if peer.roles.contains(&Role::Control) && self.context.consensus.as_ref().is_some_and(is_revoked) {
             let message = format!("{} is no longer a control node of this cluster", peer.node);
-            return Err(Refusal::new(code::CERTIFICATE_REVOKED, message, "Switch it off"));
+            return Err(Refusal::new(code::CERTIFICATE_REVOKED, message, "Shut that node down"));
         }
         if peer.roles.contains(&Role::Control) || PublicKey(self.record(peer.node)?.public) == peer.public {
             return Ok(());
@@ -287,8 +287,8 @@ impl ControlService {
         let missing = || {
             Refusal::new(
                 code::NOT_CERTIFIED,
-                "this control node may not sign yet",
-                "Certify it: postroad control promote NAME --authority FILE",
+                "this control node is not certified to sign yet",
+                "Promote it: postroad control promote NAME --authority FILE",
             )
         };
         let keys = self.context.node.stored_identity().issuing().ok_or_else(missing)?;
@@ -305,11 +305,13 @@ impl ControlService {
         self.signer()?;
         let stored = self.context.node.stored_identity();
         let issuer = stored.issuing().and_then(|keys| keys.certified_issuer(&stored.cluster));
-        let hint = "Certify this node again: postroad control promote NAME --authority FILE";
+        let hint = "Promote this node again: postroad control promote NAME --authority FILE";
         match issuer {
             Some(Ok(issuer)) => Ok(issuer),
             Some(Err(error)) => Err(Refusal::new(error.code(), error.to_string(), hint)),
-            None => Err(Refusal::new(code::NOT_CERTIFIED, "this control node may not issue certificates", hint)),
+            None => {
+                Err(Refusal::new(code::NOT_CERTIFIED, "this control node is not certified to issue certificates", hint))
+            }
         }
     }
 
@@ -359,7 +361,7 @@ impl ControlService {
             };
         }
         if command.proposer != peer.node {
-            return refused(code::NOT_ALLOWED, "the command names another node as its author", "Name yourself");
+            return refused(code::NOT_ALLOWED, "the command claims to come from another node", "Name yourself");
         }
         if let Err(refusal) = consensus.state().may_propose(peer.node, &command.action) {
             return ControlResponse::Refused(refusal);
@@ -383,7 +385,7 @@ impl ControlService {
         report: FleetReport,
     ) -> ControlResponse {
         if let Err(refusal) = report.check_size() {
-            tracing::debug!(%from, %refusal, "a report was refused");
+            tracing::debug!(%from, %refusal, "rejected a report");
             return ControlResponse::Refused(refusal);
         }
         // A lost report is harmless, because another one follows.
@@ -470,7 +472,7 @@ impl ControlService {
         let Action::IssuerAdd { node, issuer } = action else { return Ok(()) };
         let trust = self.context.node.credentials.trust.current();
         trust.verify_issuer(*node, issuer, self.context.node.wall()).map_err(|error| {
-            let hint = "Have this cluster's authority certify it: postroad control promote NAME --authority FILE";
+            let hint = "Promote it with this cluster's authority file: postroad control promote NAME --authority FILE";
             Refusal::new(error.code(), error.to_string(), hint)
         })
     }

@@ -32,7 +32,7 @@ pub(super) async fn audit(context: Arc<ControlContext>) {
         if after.since(before).min(to.since(from)) < POLICY_STALE_AFTER {
             continue;
         }
-        tracing::warn!(minutes = to.since(from).as_secs() / 60, "this relay has run on its last policy");
+        tracing::warn!(minutes = to.since(from).as_secs() / 60, "this relay was running on a stale policy");
         tell_audit(&context, Action::AuditStalePolicy { relay: node.me, from, to }).await;
     }
 }
@@ -42,7 +42,7 @@ pub(super) async fn tell_audit(context: &ControlContext, line: Action) {
     for _ in (0..ATTEMPTS).filter(|_| context.level() > Level::FIRST) {
         match client::propose_own(context, line.clone()).await {
             Ok(()) => return,
-            Err(refusal) => tracing::debug!(%refusal, "the audit has not taken a line yet"),
+            Err(refusal) => tracing::debug!(%refusal, "cannot add the entry to the audit log yet"),
         }
         sleep(&*context.node.clock, CALL_TIMEOUT).await;
     }

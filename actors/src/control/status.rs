@@ -58,12 +58,12 @@ fn cause(status: &RaftStatus, name: impl Fn(NodeId) -> String) -> Option<String>
     Some(match status.cause {
         TermCause::Unknown => return None,
         TermCause::Initialized => "the cluster was created".to_owned(),
-        TermCause::Transferred { from: Some(from) } => format!("{} handed over", name(from)),
-        TermCause::Transferred { from: None } => "the previous leader handed over".to_owned(),
+        TermCause::Transferred { from: Some(from) } => format!("{} transferred leadership", name(from)),
+        TermCause::Transferred { from: None } => "the previous leader transferred leadership".to_owned(),
         TermCause::Election { candidate, silent: Some(silent) } => {
             format!("{} lost contact with {}", name(candidate), name(silent))
         }
-        TermCause::Election { candidate, silent: None } => format!("{} heard of no leader", name(candidate)),
+        TermCause::Election { candidate, silent: None } => format!("{} found no leader", name(candidate)),
     })
 }
 
@@ -101,7 +101,7 @@ fn view(consensus: &Consensus, seen: &ProblemAges, now: WallTime) -> ControlView
         seen_by: status.me,
         leader: status.leader,
         term: status.term,
-        leads_since: seen.since(format_args!("{leading} leads in term {}", status.term), now),
+        leads_since: seen.since(format_args!("{leading} is the leader in term {}", status.term), now),
         cause: cause(&status, name),
         log: status.last_log.unwrap_or_default(),
         committed: status.committed.unwrap_or_default(),

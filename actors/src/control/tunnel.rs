@@ -70,8 +70,8 @@ pub(super) async fn open(
     is_passed_on: bool,
 ) -> Result<OpenTunnel, Refusal> {
     let place = Arc::clone(&context.tunnels).try_acquire_owned().map_err(|_| {
-        let message = format!("{} already carries the streams of {TUNNELS_MAX} commands", context.node.name);
-        Refusal::new(code::REMOTE_BUSY, message, "Try again when one of those commands has ended")
+        let message = format!("{} has reached its limit of {TUNNELS_MAX} streaming commands", context.node.name);
+        Refusal::new(code::REMOTE_BUSY, message, "Try again when one of those commands has finished")
     })?;
     let stream = match inbound {
         _ if node == context.node.me => own(context)?,
@@ -126,7 +126,7 @@ async fn other(
     if let Some(connection) = inbound.get(node) {
         return through(context, &connection, node).await;
     }
-    let mut last = silent(format!("{node} is connected to no control node that answers"));
+    let mut last = silent(format!("{node} is not connected to any reachable control node"));
     for control in controls.into_keys().filter(|control| !is_passed_on && *control != context.node.me) {
         match through_control(context, control, node).await {
             Ok(stream) => return Ok(stream),
@@ -153,8 +153,12 @@ async fn through(
 ) -> Result<Box<dyn PeerStream>, Refusal> {
     let peer = connection.peer_label();
     if connection.level() < LEVEL {
-        let message = format!("the node {peer} runs an earlier release, which carries no streams of commands");
-        return Err(Refusal::new(code::LEVEL_UNSUPPORTED, message, "Upgrade it. See its release: postroad node list"));
+        let message = format!("node {peer} runs an older release that does not support streaming commands");
+        return Err(Refusal::new(
+            code::LEVEL_UNSUPPORTED,
+            message,
+            "Upgrade the node. To see its release: postroad node list",
+        ));
     }
     let asking = async {
         let mut tunnel = connection.open_tunnel().await?;
@@ -164,7 +168,7 @@ async fn through(
         Ok((tunnel, answer))
     };
     let answered = in_time(context, asking).await;
-    let (tunnel, answer) = answered.map_err(|error| silent(format!("{peer} took no stream: {error}")))?;
+    let (tunnel, answer) = answered.map_err(|error| silent(format!("cannot open a stream to {peer}: {error}")))?;
     match codec::decode(&answer) {
         Ok(ControlResponse::Done) => Ok(Box::new(tunnel)),
         Ok(ControlResponse::Refused(refusal)) => Err(refusal),

@@ -27,7 +27,7 @@ pub(super) async fn record(context: Arc<ControlContext>, consensus: Consensus, m
             for action in changes(&context, &consensus, &me, &mut verdicts) {
                 let command = Command { at: node.wall(), proposer: node.me, expected: None, action };
                 if let Err(error) = log_trace::propose(&context, &consensus, command).await {
-                    tracing::debug!(%error, "a verdict on a relay was not recorded, which the next count repeats");
+                    tracing::debug!(%error, "cannot record a relay's reachability; retrying at the next evaluation");
                 }
             }
             sleep(&*node.clock, REPORT_INTERVAL).await;

@@ -148,19 +148,21 @@ impl PublisherHandler {
     fn run_command(&self, term: u64, name: String, addresses: BTreeSet<IpAddr>, me: &Handle<Publisher>) {
         let host = Arc::clone(&self.host);
         let consensus = self.consensus.clone();
-        let late = format!("it took longer than {} s", DNS_COMMAND_TIMEOUT.as_secs());
+        let late = format!("timed out after {} s", DNS_COMMAND_TIMEOUT.as_secs());
         // The timeout includes the leadership check, so a run always ends within this time after the next leader is
         // elected.
         me.spawn_for_event(DNS_COMMAND_TIMEOUT, Event::CommandEnded { error: Some(late) }, async move {
             let is_confirmed = consensus.read_index().await.is_ok();
             if !is_confirmed || !consensus.is_leader() || consensus.leadership().get().term != term {
-                return Event::CommandEnded { error: Some("this node cannot confirm that it leads".to_owned()) };
+                return Event::CommandEnded {
+                    error: Some("this node cannot confirm that it is the leader".to_owned()),
+                };
             }
             let error = host.run_command(&name, &addresses).await.err();
             if let Some(reason) = &error {
-                tracing::warn!(%name, %reason, "health.dns_command has failed");
+                tracing::warn!(%name, %reason, "health.dns_command failed");
             } else {
-                tracing::info!(%name, ?addresses, "health.dns_command has set the addresses of a name");
+                tracing::info!(%name, ?addresses, "health.dns_command updated the addresses of a name");
             }
             Event::CommandEnded { error }
         });

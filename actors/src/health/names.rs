@@ -62,18 +62,20 @@ pub(super) fn find_problems(input: &StatusInput<'_>, collector: &mut ProblemColl
             continue;
         }
         if has_command && ips(state, *id).is_empty() {
-            let message = format!("{node} knows no public address of its ingress, so health.dns_command gets none");
+            let message = format!(
+                "health.dns_command gets no address for {node}, because the public address of its ingress is unknown"
+            );
             let hint = format!(
-                "Set http.listen and health.dns_addresses in the postroad.toml of {node}, and run there: postroad node \
-                 reload"
+                "Set http.listen and health.dns_addresses in postroad.toml on {node}, then reload that node: postroad \
+                 node reload"
             );
             let kind = at_once(Severity::AtRisk, "DNS_INCOMPLETE").after(FIRST_VERDICT_WITHIN);
             collector.add(kind, format!("ingress {node}"), message, hint);
         }
         let unreached = unreached(state, &names, *id);
         if !unreached.is_empty() {
-            let message = format!("other nodes do not reach the ingress of {node} at {}", some(unreached));
-            let hint = format!("Check its firewall, and health.dns_addresses. {}", advice.unwrap_or_default());
+            let message = format!("other nodes cannot reach the ingress of {node} at {}", some(unreached));
+            let hint = format!("Check its firewall and health.dns_addresses. {}", advice.unwrap_or_default());
             let kind = at_once(Severity::Degraded, "SERVER_UNREACHABLE").after(FIRST_VERDICT_WITHIN);
             collector.add(kind, format!("ingress {node}"), message, hint.trim_end_matches(['.', ' ']));
         }
@@ -91,14 +93,18 @@ fn check_commands(state: &ClusterState, input: &StatusInput<'_>, collector: &mut
         if !report.has_command {
             all_work = false;
             let message = format!(
-                "{node} lacks the health.dns_command that other nodes have, so no record changes while it is the leader"
+                "DNS records are not updated while {node} is the leader, because health.dns_command is set on other \
+                 nodes but not on {node}"
             );
-            let hint = format!("Give {node} the same key in its postroad.toml, and run there: postroad node reload");
+            let hint = format!(
+                "Copy health.dns_command to postroad.toml on {node}, then reload that node: postroad node reload"
+            );
             collector.add(at_once(Severity::AtRisk, "DNS_INCOMPLETE"), format!("dns {node}"), message, hint);
         } else if let Some(failure) = &report.failure {
             all_work = false;
-            let message = format!("health.dns_command fails on {node} for {}", shortened(failure, REASON_BYTES_MAX));
-            let hint = "It is repeated until it succeeds. See which records it should set: postroad health";
+            let message =
+                format!("health.dns_command is failing on {node} for {}", shortened(failure, REASON_BYTES_MAX));
+            let hint = "It is retried until it succeeds. To see the records that it should set: postroad health";
             collector.add(lasting(Severity::Degraded, "DNS_COMMAND_FAILED"), "dns", message, hint);
         }
     }
@@ -115,7 +121,7 @@ fn removal_advice(state: &ClusterState, names: &IngressNames, id: NodeId, node: 
     }
     let own: Vec<String> = ips(state, id).iter().map(ToString::to_string).collect();
     let target = if own.is_empty() { node.to_owned() } else { own.join(" or ") };
-    Some(format!("If you set DNS records by hand, remove those of {shared} that lead to {target}."))
+    Some(format!("If you manage DNS manually, remove the records for {shared} that point to {target}."))
 }
 
 /// Returns the node's addresses that were removed from a name because probers cannot reach them. If probers reach no

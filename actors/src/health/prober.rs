@@ -68,7 +68,10 @@ pub(super) fn answered(node: &NodeContext) -> BTreeMap<Name, Target> {
     let read = node.store.get(Table::Setting, ANSWERED).map_err(|error| error.to_string());
     let decode = |bytes: Vec<u8>| codec::decode::<HealthView>(&bytes).map_err(|error| error.to_string());
     let kept = read.and_then(|bytes| bytes.map(decode).transpose()).unwrap_or_else(|error| {
-        tracing::warn!(error, "cannot read which services have answered, so one that is down now is not reported");
+        tracing::warn!(
+            error,
+            "cannot read which services were up before; a service that is down now will not be reported"
+        );
         None
     });
     kept.map(|view| view.targets).unwrap_or_default()
@@ -81,7 +84,8 @@ fn remember(node: &NodeContext, targets: BTreeMap<Name, Target>) {
     let value = Some(codec::encode_at(level, &HealthView { targets, ..HealthView::default() }));
     let done = |kept: Result<(), _>| {
         if let Err(error) = kept {
-            tracing::warn!(%error, "cannot store which services have answered: a restart will forget it");
+            tracing::warn!(%error, "cannot store which services have been up; this information will be lost on \
+                restart");
         }
     };
     // Errors are also passed to `done`.

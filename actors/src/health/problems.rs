@@ -47,7 +47,7 @@ fn failure(name: &Name, record: &ServerRecord, input: &StatusInput<'_>) -> Optio
         let mut probes = probes.filter(|probes| probes.changed == record.changed).peekable();
         probes.peek().is_some() && probes.all(|probes| probes.failed & RUN_OF_FAILURES == RUN_OF_FAILURES)
     };
-    (record.is_unreached() || record.mark.is_some() && all_fail()).then_some("reached by no prober")
+    (record.is_unreached() || record.mark.is_some() && all_fail()).then_some("unreachable from every prober")
 }
 
 // MH-27
@@ -58,8 +58,9 @@ fn routes(records: &HealthRecords, input: &StatusInput<'_>, collector: &mut Prob
         let Some(failures) = servers.iter().map(why).collect::<Option<Vec<_>>>() else { continue };
         let Some((first, _)) = servers.first() else { continue };
         let message = format!("route {route} has no working server: {}", some(failures));
-        let hint =
-            format!("Clients still get the least affected servers. See what is wrong: postroad health explain {first}");
+        let hint = format!(
+            "Clients are still sent to the least affected servers. For details: postroad health explain {first}"
+        );
         collector.add(at_once(Severity::Failing, "ROUTE_DOWN"), format!("route {route}"), message, hint);
     }
 }
@@ -100,15 +101,15 @@ fn advice(name: &Name, record: &ServerRecord, newest: Option<&ProbeError>) -> St
     // QUIC has no separate connect step, so an unreachable server first fails at the handshake.
     let is_over_tcp = !matches!(record.spec.probe.protocol, Protocol::Quic | Protocol::Relay);
     let advice = match (newest.map(|error| error.step), verdict) {
-        (Some(ProbeStep::Name), _) => "Check the name in its address, and its records in DNS",
+        (Some(ProbeStep::Name), _) => "Check the host name in its address, and the DNS records for that name",
         (Some(ProbeStep::Handshake), _) if newest.is_some_and(ProbeError::is_about_certificate) => {
-            "Check its certificate, and the name that clients use"
+            "Check its certificate and the host name that clients use"
         }
         (Some(ProbeStep::Answer), _) if !is_of_zones || newest.is_some_and(ProbeError::has_http_status) => {
-            "It accepts connections, so read the log of its service, and check what the probe expects"
+            "The server accepts connections. Check its service's log and the response that the probe expects"
         }
         (Some(ProbeStep::Handshake), _) if is_over_tcp && !is_of_zones => {
-            "It accepts connections, so check that its service speaks TLS on that port"
+            "The server accepts connections. Check that its service uses TLS on that port"
         }
         (_, Some(Verdict::Unavailable)) => "Start its service",
         (_, Some(Verdict::Blocked)) => "Replace its address",
@@ -117,7 +118,7 @@ fn advice(name: &Name, record: &ServerRecord, newest: Option<&ProbeError>) -> St
             return format!("Check firewalls and network routes between {} and {address}", zones.join(", "));
         }
         _ if newest.is_some_and(ProbeError::is_connection_refused) => {
-            "Check that its service runs and listens on that address and port"
+            "Check that its service is running and listening on that address and port"
         }
         _ => "Check its host, port and uplink",
     };
@@ -125,7 +126,9 @@ fn advice(name: &Name, record: &ServerRecord, newest: Option<&ProbeError>) -> St
 }
 
 fn server(name: &Name, record: &ServerRecord, input: &StatusInput<'_>, collector: &mut ProblemCollector<'_>) {
-    let hint = format!("See which probers reach it and when it will count as healthy: postroad health explain {name}");
+    let hint = format!(
+        "To see which probers can reach it and when it will be considered healthy: postroad health explain {name}"
+    );
     let cause = |evidence: &str| failures_now(name, record, input).unwrap_or_else(|| format!("earlier, {evidence}"));
     if let Some(found) = &record.verdict {
         let code = match found.verdict {
@@ -139,8 +142,10 @@ fn server(name: &Name, record: &ServerRecord, input: &StatusInput<'_>, collector
         collector.add(kind, format!("server {name}"), message, format!("{advice}. {hint}"));
     } else if let Some(mark) = record.mark.as_ref().filter(|mark| !mark.unreached && !mark.bad_addresses.is_empty()) {
         let bad = some(mark.bad_addresses.keys().map(ToString::to_string));
-        let message = format!("server {name} is not reached at its address {bad}, so DNS gives out only its others");
-        let hint = format!("Check firewalls and network routes to {bad}, or take it out of the name's records");
+        let message = format!("server {name} is unreachable at {bad}, so DNS returns only its other addresses");
+        let hint = format!(
+            "Check firewalls and network routes to {bad}, or remove that address from the server's DNS records"
+        );
         collector.add(
             at_once(Severity::Degraded, "SERVER_MARKED").since(mark.since),
             format!("server {name}"),
@@ -150,9 +155,9 @@ fn server(name: &Name, record: &ServerRecord, input: &StatusInput<'_>, collector
     } else if let Some(mark) = &record.mark {
         let (severity, what, hint) = if mark.unreached {
             let advice = advice(name, record, newest_error(name, record, input));
-            (Severity::Degraded, " is reached by no prober", format!("{advice}. {hint}"))
+            (Severity::Degraded, " is unreachable from every prober", format!("{advice}. {hint}"))
         } else {
-            (Severity::AtRisk, if mark.is_of_new_server() { "" } else { " is not always reached" }, hint)
+            (Severity::AtRisk, if mark.is_of_new_server() { "" } else { " is intermittently unreachable" }, hint)
         };
         let why = if mark.is_of_new_server() { mark.evidence.clone() } else { cause(&mark.evidence) };
         let message = format!("server {name}{what}: {why}");
@@ -178,7 +183,7 @@ fn certificates(servers: &BTreeMap<Name, ServerRecord>, input: &StatusInput<'_>,
         let left = end.since(input.now);
         if left < CERTIFICATE_ENDS_SOON {
             let message = format!("the certificate of server {name} expires in {} days", left.as_secs() / 86_400);
-            let hint = "Renew the certificate: clients reject the server once it has expired";
+            let hint = "Renew the certificate. Clients will reject the server once it expires";
             let kind = at_once(Severity::AtRisk, "SERVER_CERTIFICATE_ENDS");
             collector.add(kind, format!("certificate of server {name}"), message, hint);
         }
@@ -206,11 +211,11 @@ mod tests {
         for (verdict, step, detail, expected) in [
             (Unreachable, ProbeStep::Name, "web: Name or service not known", "DNS"),
             (Unreachable, Connect, "no answer in time", "uplink"),
-            (Unreachable, Connect, "connection refused", "listens"),
+            (Unreachable, Connect, "connection refused", "listening"),
             (Unreachable, Handshake, "certificate expired 3 days ago", "certificate"),
-            (Unreachable, Handshake, "no answer in time", "speaks TLS"),
-            (Unreachable, Answer, "status 503", "log of its service"),
-            (Unavailable, Answer, "status 503", "log of its service"),
+            (Unreachable, Handshake, "no answer in time", "uses TLS"),
+            (Unreachable, Answer, "status 503", "its service's log"),
+            (Unavailable, Answer, "status 503", "its service's log"),
             (Unavailable, Connect, "connection refused", "Start its service"),
         ] {
             let verdict = VerdictRecord { verdict, accusers: vec![None], since: WallTime(0), evidence: String::new() };

@@ -31,8 +31,8 @@ impl Health {
             return None;
         }
         let warning = format!(
-            "the verdicts on servers are stale: {} old, since {} hears no leader. A server that has failed meanwhile \
-             is still in its routes and in DNS",
+            "server health data is {} old, because {} has no contact with a leader. Servers that failed since then are \
+             still in their routes and in DNS",
             duration(age),
             self.node.name
         );
@@ -41,13 +41,13 @@ impl Health {
 
     pub(crate) fn report_staleness(&self, collector: &mut ProblemCollector<'_>) {
         if let Some((_, warning)) = self.staleness() {
-            let hint = "Make sure that most control nodes run, and that this node reaches them";
+            let hint = "Make sure that a majority of the control nodes are running and that this node can reach them";
             collector.add_own(at_once(Severity::AtRisk, "SERVER_VERDICTS_STALE"), "servers", warning, hint);
         }
         // Below format level 4, reports cannot indicate that this node has the command.
         if self.has_dns_command() && self.consensus.as_ref().is_some_and(|group| group.state().level < Level(4)) {
-            let message = "health.dns_command is not run until the cluster is at format level 4";
-            let hint = "Upgrade the nodes that are behind: postroad node list";
+            let message = "health.dns_command will not run until the cluster is at format level 4";
+            let hint = "Upgrade the nodes that run an older release. To find them: postroad node list";
             collector.add_own(at_once(Severity::AtRisk, "DNS_INCOMPLETE"), "dns", message, hint);
         }
     }

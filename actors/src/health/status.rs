@@ -150,24 +150,30 @@ fn last_return(events: &[VerdictEvent], name: &Name) -> Option<WallTime> {
 fn clears(record: &ServerRecord, now: WallTime) -> Option<String> {
     let Some(verdict) = &record.verdict else {
         if record.is_unreached() {
-            return Some("it ends 5 min after a node reaches it, and address records have it again at once".to_owned());
+            return Some(
+                "it ends 5 min after a node reaches the server; its address records return immediately".to_owned(),
+            );
         }
         if record.mark.as_ref().is_some_and(|mark| !mark.bad_addresses.is_empty()) {
-            return Some("it ends 5 min after the address is reached again, and DNS has that again at once".to_owned());
+            return Some(
+                "it ends 5 min after the address is reachable again; the address returns to DNS immediately".to_owned(),
+            );
         }
-        let end = |is_new| if is_new { "once a node reaches it" } else { "5 min after the last such failure" };
+        let end = |is_new| if is_new { "once a node reaches the server" } else { "5 min after the last such failure" };
         return record.mark.as_ref().map(|mark| format!("it ends {}", end(mark.is_of_new_server())));
     };
     Some(match verdict.verdict {
-        Verdict::Unavailable => "it ends once its own node finds the service up".to_owned(),
-        Verdict::Blocked => "it ends once a checker reaches it, or is itself in doubt".to_owned(),
+        Verdict::Unavailable => "it ends once the server's own node reports that the service is up".to_owned(),
+        Verdict::Blocked => {
+            "it ends once a checker reaches the server, or the checker itself becomes unreliable".to_owned()
+        }
         Verdict::Unreachable if verdict.is_by_address() => {
-            "it ends once one of its addresses is reached from where it fails now".to_owned()
+            "it ends once one of the server's addresses is reachable from where probes currently fail".to_owned()
         }
         Verdict::Unreachable => {
             let who = match verdict.accusers.iter().flatten().map(Name::as_str).collect::<Vec<_>>() {
-                zones if zones.is_empty() => "probers reach it".to_owned(),
-                zones => format!("a prober in {} reaches it", zones.join(" and one in ")),
+                zones if zones.is_empty() => "probers reach the server".to_owned(),
+                zones => format!("a prober in {} reaches the server", zones.join(" and one in ")),
             };
             format!("it ends once {who} {} times in a row", 2 * record.times_hidden(now).max(1))
         }

@@ -193,10 +193,10 @@ fn reason(routing: &Routing, now: MonotonicTime, namespace: &Namespace, relay: &
     match routing.place(now, namespace) {
         Ok(placed) if placed.relay == *relay => placed.to_string(),
         Ok(_) if routing.table().is_some_and(|table| table.splits(namespace)) => {
-            "a prefix is announced at all media relays".to_owned()
+            "a prefix is announced on all media relays".to_owned()
         }
         Ok(placed) => format!("moving to {}: {placed}", placed.relay),
-        Err(why) => format!("it was there before; {why}"),
+        Err(why) => format!("kept from an earlier placement; {why}"),
     }
 }
 

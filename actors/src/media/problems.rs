@@ -15,7 +15,7 @@ use crate::{
     problem::{Kind, ProblemCollector, Severity, at_once, lasting},
 };
 
-const SEE_ALL: &str = "See media relays and balancers: postroad media status";
+const SEE_ALL: &str = "Check the media relays and balancers: postroad media status";
 
 /// Reports the problems of the entire fleet if this node knows them, and otherwise those of its own balancer.
 pub(super) fn find(own: Option<&BalancerReport>, input: &StatusInput<'_>, collector: &mut ProblemCollector<'_>) {
@@ -36,8 +36,10 @@ pub(super) fn find(own: Option<&BalancerReport>, input: &StatusInput<'_>, collec
         let subject = format!("media balancer on {name}");
         let Some(mut report) = input.reports.get(node).and_then(|report| report.media.balancer.clone()) else {
             let limit = table.max_age_seconds;
-            let message =
-                format!("media balancer {name} does not report; if it runs, it refuses new requests after {limit} s");
+            let message = format!(
+                "media balancer {name} is not reporting; if it is still running, it rejects new requests after {limit} \
+                 s"
+            );
             collector.add(lasting(Severity::Degraded, "MEDIA_BALANCER_SILENT"), subject, message, SEE_ALL);
             continue;
         };
@@ -64,10 +66,10 @@ fn of_relays(table: &Table, findings: &Findings, collector: &mut ProblemCollecto
 
 fn of_balancer(name: &str, report: &BalancerReport) -> Option<(Kind, String, &'static str)> {
     if let Some(reason) = &report.refused_snapshot {
-        let message = format!("media balancer {name} has refused a snapshot: {reason}");
+        let message = format!("media balancer {name} rejected a snapshot: {reason}");
         return Some((lasting(Severity::Degraded, "MEDIA_SNAPSHOT_REFUSED"), message, SEE_ALL));
     }
-    let message = format!("media balancer {name} refuses new requests: {}", report.unavailable.as_ref()?);
+    let message = format!("media balancer {name} is rejecting new requests: {}", report.unavailable.as_ref()?);
     // After a start, a balancer briefly waits for its first confirmation.
     let kind = if report.age_ms.is_some() { at_once } else { lasting };
     let hint =

@@ -54,9 +54,9 @@ fn relays(table: &Table, findings: &Findings, reports: &[&BalancerReport]) -> Ve
     let relays = table.relays.iter().map(|(name, spec)| {
         let is_watched = reports.iter().any(|report| report.relays.contains_key(name));
         let reasons = [
-            (!is_watched).then(|| "no balancer reports on it".to_owned()),
+            (!is_watched).then(|| "no balancer is reporting on it".to_owned()),
             findings.health.get(name).map(|health| health.reason.clone()),
-            spec.drain.then(|| "the table drains it".to_owned()),
+            spec.drain.then(|| "the media table marks it as draining".to_owned()),
             findings.lost_by.get(name).map(|by| format!("not for {}", some(by.iter().map(Name::as_str)))),
         ];
         let loads = reports.iter().flat_map(|report| &report.namespaces).filter(|load| load.relay == *name);

@@ -47,8 +47,10 @@ impl Backup {
         if self.state.authorities.iter().any(|known| known == authority.certificate()) {
             return Ok(());
         }
-        let message = format!("this authority of {} did not create the cluster in the backup", authority.cluster());
-        let hint = "Use the authority file that init wrote for that cluster. If it is lost, see --new-authority";
+        let message =
+            format!("this authority file (for {}) does not belong to the cluster in the backup", authority.cluster());
+        let hint = "Use the authority file that postroad init wrote for that cluster. If the file is lost, see \
+            --new-authority";
         Err(Refusal::new(code::AUTHORITY_FOREIGN, message, hint))
     }
 }
@@ -95,14 +97,14 @@ pub async fn restore_certified_by(
 ) -> Result<ClusterState, SetupError> {
     setup::refuse_joined(databases)?;
     let Some(cluster) = backup.state.cluster.clone() else {
-        return Err(super::refused("the backup holds no cluster".to_owned(), "Use an earlier backup"));
+        return Err(super::refused("the backup does not contain a cluster".to_owned(), "Use an earlier backup"));
     };
     let clock = Arc::new(FlooredClock::new(ports, &databases.node)?);
     let wall = clock.wall();
     let entropy = &*ports.entropy;
     if backup.state.time > wall.after(CLOCK_AHEAD_MAX) {
-        let message = "the backup is newer than the time of this host".to_owned();
-        return Err(super::refused(message, "Set this host's clock right, and run the command again"));
+        let message = "the backup's timestamp is ahead of this host's clock".to_owned();
+        return Err(super::refused(message, "Correct this host's clock, then run the command again"));
     }
     let node = backup.state.restoring_node(wall);
     let key = SigningKey::generate(entropy);
@@ -160,7 +162,11 @@ async fn store(
         keyring.add(SecretKey::received(id, bytes));
     }
     keyring.store().await.map_err(|error| {
-        let message = format!("the keys of the secrets were not stored: {error}");
-        SetupError::Refused(Refusal::new(code::SECRET_KEY_NOT_STORED, message, "Check the disk of the data directory"))
+        let message = format!("cannot store the keys for the secrets: {error}");
+        SetupError::Refused(Refusal::new(
+            code::SECRET_KEY_NOT_STORED,
+            message,
+            "Check the disk that holds the data directory",
+        ))
     })
 }

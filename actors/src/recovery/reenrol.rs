@@ -114,7 +114,7 @@ impl NodeHandle {
         for connection in self.control().connections().into_values() {
             connection.close(CloseCode::Done, "this node has a new key");
         }
-        tracing::warn!("this node was re-enrolled, and has a new key");
+        tracing::warn!("this node was re-enrolled with a new key");
         Ok(node.stored_identity())
     }
 }
@@ -130,8 +130,8 @@ async fn enrol_again(
     let is_same_cluster = identity.authorities.iter().any(|known| Fingerprint::of(known) == invitation.fingerprint);
     if !is_same_cluster || identity.name != invitation.name {
         let message = format!(
-            "this command re-enrols {}, and this host is {} of {}",
-            if is_same_cluster { invitation.name.as_str() } else { "a node under another authority" },
+            "this command re-enrolls {}, but this host is {} in cluster {}",
+            if is_same_cluster { invitation.name.as_str() } else { "a node under a different authority" },
             identity.name,
             identity.cluster
         );
@@ -146,7 +146,7 @@ async fn enrol_again(
     if identity.issuing().is_some_and(|keys| keys.certificate.is_some()) {
         return Err(SetupError::Refused(Refusal::new(
             code::REENROLL_CONTROL,
-            format!("this data directory has the keys and the log of the control node {}", identity.name),
+            format!("this data directory still contains the keys and log of control node {}", identity.name),
             "Stop the node, move its data directory away, and run the same command again",
         )));
     }

@@ -249,7 +249,7 @@ impl RelaysContext {
         self.circuits.recheck();
         match lock(&self.circuits.refusals).refused(self.node.now(), relay, link, refusal.code) {
             Some(RefusalLog::First) => {
-                tracing::warn!(%relay, %link, %refusal, "relay refuses new tunnels: trying others first");
+                tracing::warn!(%relay, %link, %refusal, "relay refuses new tunnels; trying other relays first");
             }
             Some(RefusalLog::Reminder) => tracing::warn!(%relay, %link, %refusal, "a relay still refuses new tunnels"),
             None => {}
@@ -259,7 +259,7 @@ impl RelaysContext {
     /// Records that a relay admitted a link's tunnel.
     pub(crate) fn relay_admitted(&self, relay: NodeId, link: LinkId) {
         if lock(&self.circuits.refusals).admitted(relay, link) {
-            tracing::info!(%relay, %link, "a relay admits again: it takes new tunnels");
+            tracing::info!(%relay, %link, "a relay admits again; using it for new tunnels");
         }
     }
 

@@ -73,7 +73,7 @@ impl LeaseCalls {
         let is_first = {
             let mut waiting = lock(&self.waiting);
             if waiting.len() >= LEASE_REQUESTS_WAITING_MAX {
-                return Err("too many requests about leases wait for this relay".to_owned());
+                return Err("too many lease requests are queued for this relay".to_owned());
             }
             waiting.push_back((request, sender));
             waiting.len() == 1
@@ -134,7 +134,7 @@ async fn call(connection: Connection, batch: Vec<Request>, _place: OwnedSemaphor
         Ok(NodeResponse::Lease { response }) if senders.len() == 1 => vec![Ok(response)],
         Ok(NodeResponse::Leases { responses }) if responses.len() == senders.len() => responses,
         Ok(NodeResponse::Refused(refusal)) => all(refusal.to_string()),
-        Ok(_) => all("the relay gave an unexpected answer".to_owned()),
+        Ok(_) => all("the relay sent an unexpected response".to_owned()),
         Err(error) => all(error.to_string()),
     };
     for (sender, answer) in senders.into_iter().zip(answers) {
@@ -160,7 +160,7 @@ pub(super) async fn collect_answers(answers: Vec<AnswerFuture>, limit: impl Futu
         () = collect => {}
         () = limit => {}
     }
-    let late = || Err("the relay has not decided in time".to_owned());
+    let late = || Err("timed out waiting for the relay's decision".to_owned());
     collected.into_iter().map(|answer| answer.unwrap_or_else(late)).collect()
 }
 

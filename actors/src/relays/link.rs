@@ -47,7 +47,8 @@ impl LinkHandler {
             match self.context.node.network.tcp_listen(address) {
                 Ok(listener) => listeners.push(listener),
                 Err(error) if error.kind() == io::ErrorKind::AddrNotAvailable && !listeners.is_empty() => {
-                    tracing::info!(link = %self.link, %address, "not listening there: this host has no IPv6");
+                    tracing::info!(link = %self.link, %address, "skipping a listen address because this host has no \
+                        IPv6");
                 }
                 Err(error) => return Err(error.to_string()),
             }

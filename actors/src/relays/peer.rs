@@ -112,7 +112,7 @@ impl PeerHandler {
             let _ = me.send(refused("there is no session with the relay".to_owned()));
             return;
         };
-        let late = refused("the relay did not answer in time".to_owned());
+        let late = refused("the relay did not respond in time".to_owned());
         let context = Arc::clone(&self.context);
         let work = async move {
             let request = NodeRequest::ChannelOpen { circuit, peer };
@@ -136,7 +136,7 @@ impl PeerHandler {
                     Event::ChannelOpened { relay, circuit, tokens }
                 }
                 Ok(NodeResponse::Refused(refusal)) => refused(refusal.to_string()),
-                Ok(_) => refused("the relay gave an unexpected answer".to_owned()),
+                Ok(_) => refused("the relay sent an unexpected response".to_owned()),
                 Err(error) => refused(error.to_string()),
             }
         };
@@ -186,7 +186,7 @@ impl PeerHandler {
             return;
         }
         let context = Arc::clone(&self.context);
-        let late = failed(format!("the peer did not answer within {} s", DIAL_TIMEOUT.as_secs()));
+        let late = failed(format!("the peer did not respond within {} s", DIAL_TIMEOUT.as_secs()));
         let (wanted, given_up) = oneshot::channel();
         self.dials.insert(circuit, wanted);
         let work = async move {
@@ -194,7 +194,8 @@ impl PeerHandler {
             let outcome = tokio::select! {
                 biased;
                 outcome = context.node.outbound.connect(address, Protocol::Flow, expect, transport) => outcome,
-                _ = given_up => return failed("the handshake was given up, because its last channel closed".to_owned()),
+                _ = given_up => return failed("the handshake was aborted because the circuit's last channel \
+                    closed".to_owned()),
             };
             match outcome {
                 Ok(connection) => match keyed(&context, key, &connection) {
@@ -213,7 +214,7 @@ impl PeerHandler {
         if let Some(before) = before.and_then(|before| self.context.node.connections.remove(before)) {
             // The peer abandoned an earlier dial that had succeeded at this end. Close that connection, because flows
             // on it would wait forever.
-            before.close(CloseCode::Done, "the peer dialled the circuit again");
+            before.close(CloseCode::Done, "the peer reconnected the circuit");
         }
         tracing::info!(peer = %self.peer, %circuit, "circuit established");
         let established =
@@ -237,7 +238,7 @@ impl PeerHandler {
     fn move_to(&self, circuit: CircuitId, relay: NodeId) {
         let moved = self.context.socket.move_to(self.key(circuit), relay, MoveReason::Assigned);
         if let Err(error) = moved {
-            tracing::debug!(peer = %self.peer, %circuit, %relay, %error, "an empty circuit did not move");
+            tracing::debug!(peer = %self.peer, %circuit, %relay, %error, "an idle circuit could not be moved");
         }
         // The pair assumes that the circuit moved, but the move may have failed. The next check reports its actual
         // relay.
@@ -285,7 +286,7 @@ pub(crate) async fn dispatch_events(
                 (key, Event::Rerouted { circuit: key.circuit })
             }
             CircuitEvent::NoRelay { circuit: key } => {
-                tracing::warn!(peer = %key.peer, "no relay reaches the peer: flows wait");
+                tracing::warn!(peer = %key.peer, "no relay can reach the peer; flows are paused");
                 let wait_ms = context.flow_wait().as_millis() as u64;
                 (key, Event::NoRelay { circuit: key.circuit, wait_ms })
             }
@@ -353,14 +354,14 @@ fn keyed(context: &RelaysContext, key: CircuitKey, connection: &Connection) -> R
 /// Accepts a circuit that a peer has dialed, if it comes from the peer to whom the circuit's address belongs.
 pub(crate) fn accept_circuit(context: &Arc<RelaysContext>, connection: Connection) {
     let refuse = |reason: &str| {
-        tracing::warn!(peer = %connection.node(), reason, "a circuit was refused");
+        tracing::warn!(peer = %connection.node(), reason, "rejected a circuit");
         connection.close(CloseCode::Refused, reason);
     };
     if context.is_stopping() {
         return connection.close(CloseCode::Stopping, STOPPING_REASON);
     }
     let Some(key) = context.socket.circuit_of(connection.remote_address()) else {
-        return refuse("flows come through a circuit, not by a plain connection");
+        return refuse("flows must use a circuit, not a direct connection");
     };
     if key.peer != connection.node() {
         return refuse("this circuit belongs to another node");

@@ -47,8 +47,8 @@ fn relays(collector: &mut ProblemCollector<'_>, relays: &Relays, input: &StatusI
         match relay.state {
             RelayState::Pending => {
                 let message = format!("relay {name} is pending: no other node has reached {address}{}", reasons());
-                let hint = "Check that it runs, that its relay.advertised leads to its listen.relay, and its port forward \
-                            and firewall for UDP";
+                let hint = "Check that the relay is running, that its relay.advertised address leads to listen.relay, \
+                    and that the port forward and firewall allow UDP";
                 collector.add(lasting(Severity::Degraded, "RELAY_PENDING"), subject, message, hint);
             }
             // Without the leader's reports, it is unknown which nodes cannot reach the relay. If this node cannot, its
@@ -63,8 +63,8 @@ fn relays(collector: &mut ProblemCollector<'_>, relays: &Relays, input: &StatusI
                     some(relay.unreachable_from.keys()),
                     reasons()
                 );
-                let hint = "Check port forward and firewall; it gets no connections meanwhile. Also check that its \
-                            relay.advertised leads to its listen.relay";
+                let hint = "The relay gets no connections until this is fixed. Check the port forward and firewall, \
+                    and that its relay.advertised address leads to listen.relay";
                 collector.add(lasting(Severity::Degraded, "RELAY_UNREACHABLE"), subject, message, hint);
             }
             RelayState::Ready | RelayState::Draining => {}
@@ -78,11 +78,11 @@ fn revocations(collector: &mut ProblemCollector<'_>, relay: &Relay) {
     let Some(found) = relay.revocations else { return };
     let name = &relay.name;
     let subject = format!("relay {}", relay.name);
-    let hint = format!("Check whether the relay reaches a control node: postroad relay show {name}");
+    let hint = format!("Check whether the relay can reach a control node: postroad relay show {name}");
     if found.stale > 0 {
         let message = format!(
-            "relay {name} is stale for {}: it has not applied their revocation within 90 s, so no connections of \
-             these links are admitted through it",
+            "relay {name} is stale for {}: it is not used for new connections on these links, because it did not apply \
+             their revocation within 90 s",
             plural(found.stale, "link route", "link routes")
         );
         collector.add(at_once(Severity::Degraded, "RELAY_STALE"), subject.clone(), message, hint.clone());
@@ -105,9 +105,9 @@ fn independence(collector: &mut ProblemCollector<'_>, relays: &Relays, input: &S
     if ready.len() == 1 {
         let message = format!("{} is the only ready relay: if its host fails, every link stops", ready[0].name);
         let hint = if relays.list.len() > 1 {
-            "See why the others are not ready: postroad relay list"
+            "See why the other relays are not ready: postroad relay list"
         } else {
-            "Add hosts, whose first three are relays: postroad node add root@HOST"
+            "Add hosts (the first three become relays): postroad node add root@HOST"
         };
         return collector.add(at_once(Severity::AtRisk, "RELAYS_ONE"), "relays", message, hint);
     }
@@ -115,27 +115,27 @@ fn independence(collector: &mut ProblemCollector<'_>, relays: &Relays, input: &S
     if relays.independent < 2 {
         let pairs = relays.shared.iter().map(|shared| format!("{} and {}: {}", shared.one, shared.other, shared.what));
         let message = format!(
-            "{} are ready, but no two are known to be independent, so a single failure might stop every link ({})",
+            "a single failure might stop every link: {} are ready, but no two are known to be independent ({})",
             plural(ready.len(), "relay", "relays"),
             some(pairs)
         );
-        let hint = "Postroad never guesses failure domains. Set host, power and network under [domain] in each relay's \
-             postroad.toml, and reload it. This ends once two ready relays differ in all three";
+        let hint = "Set host, power and network under [domain] in each relay's postroad.toml, then reload the relay. \
+            Postroad does not guess failure domains, so two ready relays must differ in all three";
         return collector.add(at_once(Severity::AtRisk, "RELAYS_NOT_INDEPENDENT"), "relays", message, hint);
     }
     // RP-61. Three voters survive the loss of any one host, so in that case only `diagnose` mentions this. Without a
     // leader, the voters are unknown.
     if relays.off_control_independent < 2 && matches!(input.control_voters.len(), 1 | 2) {
         let message = format!(
-            "{}, so a host that fails or is overloaded can affect links and the control plane together",
+            "one failed or overloaded host can affect both links and the control plane, because {}",
             match relays.off_control {
                 0 => "every ready relay runs on a control node".to_owned(),
-                1 => "all ready relays but one run on control nodes".to_owned(),
-                count => format!("the {count} ready relays off the control nodes are not known to be independent"),
+                1 => "only one ready relay runs outside the control nodes".to_owned(),
+                count => format!("the {count} ready relays outside the control nodes are not known to be independent"),
             }
         );
-        let hint = "Links survive the loss of any one relay. This ends once three control nodes vote. To add one: \
-                    postroad node add root@HOST";
+        let hint = "Links still survive the loss of any one relay. This warning clears once there are three voting \
+            control nodes. To add one: postroad node add root@HOST";
         collector.add(at_once(Severity::AtRisk, "RELAYS_ON_CONTROL"), "relays", message, hint);
     }
 }
@@ -143,8 +143,8 @@ fn independence(collector: &mut ProblemCollector<'_>, relays: &Relays, input: &S
 fn sessions(collector: &mut ProblemCollector<'_>, status: &Status, input: &StatusInput<'_>) {
     let down: Vec<&Session> = status.sessions.iter().filter(|session| !session.up).collect();
     if !status.sessions.is_empty() && down.len() == status.sessions.len() {
-        let message = "this node reaches no relay: open and new connections wait".to_owned();
-        let hint = "Check this node's network: UDP must get out to the relays' ports";
+        let message = "all connections through relays are paused, because this node cannot reach any relay".to_owned();
+        let hint = "Check that this node's network allows outgoing UDP to the relays' ports";
         collector.add_own(lasting(Severity::Failing, "SESSIONS_NONE"), "sessions", message, hint);
     }
     for session in down {
@@ -152,13 +152,14 @@ fn sessions(collector: &mut ProblemCollector<'_>, status: &Status, input: &Statu
         if input.awaits_host(session.relay) {
             continue;
         }
-        let reason = session.last_error.as_deref().unwrap_or("being dialled");
-        let message = format!("this node has no session with relay {} at {}: {reason}", session.name, session.address);
+        let reason = session.last_error.as_deref().unwrap_or("connecting");
+        let message = format!("this node is not connected to relay {} at {}: {reason}", session.name, session.address);
         let hint = if trust::is_revoked(reason) {
-            "If every other relay says so, this node was removed, or replaced by a restore. Then switch it off"
+            "If all other relays report the same, this node was removed or replaced by a restore. In that case, shut \
+             it down"
                 .to_owned()
         } else {
-            format!("It is retried automatically; check the relay: postroad relay show {}", session.name)
+            format!("The node reconnects automatically. Check the relay: postroad relay show {}", session.name)
         };
         collector.add_own(
             lasting(Severity::Degraded, "SESSION_DOWN"),
@@ -169,7 +170,7 @@ fn sessions(collector: &mut ProblemCollector<'_>, status: &Status, input: &Statu
     }
     for session in &status.sessions {
         for (link, refusal) in &session.refused {
-            let message = format!("relay {} does not register {link} for this node: {refusal}", session.name);
+            let message = format!("relay {} rejected this node's registration of {link}: {refusal}", session.name);
             let subject = format!("relay {} {link}", session.name);
             collector.add_own(
                 lasting(Severity::Degraded, "REGISTRATION_REFUSED"),
@@ -186,12 +187,13 @@ fn links(collector: &mut ProblemCollector<'_>, status: &Status) {
         let name = &link.name;
         let subject = format!("link {}", link.name);
         if link.target_address.is_some() && link.registered_at.is_empty() && !status.sessions.is_empty() {
-            let message = format!("the endpoint of link {name} is registered at no relay, so nobody can connect to it");
+            let message =
+                format!("link {name} cannot accept connections, because its endpoint is not registered with any relay");
             collector.add_own(
                 lasting(Severity::Failing, "LINK_UNREGISTERED"),
                 subject,
                 message,
-                "See the sessions: postroad status --verbose",
+                "Check this node's relay sessions: postroad status --verbose",
             );
         }
     }
@@ -206,8 +208,8 @@ fn circuits(collector: &mut ProblemCollector<'_>, status: &Status) {
         let peer = &circuit.peer_name;
         if candidates < 2 && status.relays.ready > 1 && reported.insert(circuit.peer) {
             let relay = circuit.relay_name.as_deref().unwrap_or_default();
-            let message = format!("the circuit to {peer} has no second path beside relay {relay}");
-            let hint = "See which relays both nodes reach: postroad status --verbose, on both";
+            let message = format!("the circuit to {peer} has no fallback if relay {relay} fails");
+            let hint = "On both nodes, check which relays are reachable: postroad status --verbose";
             let subject = format!("circuit to {peer}");
             collector.add_own(lasting(Severity::AtRisk, "CIRCUIT_NO_SPARE"), subject, message, hint);
         }

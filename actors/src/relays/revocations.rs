@@ -50,12 +50,12 @@ impl RevokedRoutes {
             None => Ok(None),
         });
         if let Err(error) = taken {
-            tracing::warn!(error, "the revocations on disk are ignored");
+            tracing::warn!(error, "ignoring the revocations on disk");
         }
         if let Some(snapshot) = node.snapshot()
             && let Err(error) = revoked.accept_snapshot(node, &snapshot)
         {
-            tracing::error!(%error, "the revocations of the snapshot on disk are invalid");
+            tracing::error!(%error, "the revocations in the stored snapshot are invalid");
         }
         revoked
     }

@@ -69,7 +69,7 @@ impl RelayHandler {
             let _ = me.send(answered(Err("its session has ended".to_owned())));
             return;
         };
-        let late = answered(Err("it did not answer in time".to_owned()));
+        let late = answered(Err("it did not respond in time".to_owned()));
         let work = async move {
             answered(
                 connection
@@ -87,7 +87,7 @@ impl RelayHandler {
         let notice = Notice { request, ask, context: context::context(), relay: me.clone() };
         let is_full = |notices: &mpsc::Sender<Notice>| matches!(notices.try_send(notice), Err(TrySendError::Full(_)));
         if self.context.served(|served| served.get(&number).is_some_and(is_full)) {
-            self.close(number, "the node answers too slowly");
+            self.close(number, "the node responds too slowly");
         }
     }
 
@@ -215,13 +215,13 @@ fn answer_lease(context: &RelaysContext, connection: u64, request: &[u8]) -> Ans
     let answerer = node.connections.relay_answerer.get().and_then(Weak::upgrade);
     match (member, answerer) {
         (Some(member), Some(answerer)) => answerer.answer(member.node, request),
-        _ => Box::pin(async { Err("this relay does not know the node, or has just started".to_owned()) }),
+        _ => Box::pin(async { Err("this relay does not know the node or has just started".to_owned()) }),
     }
 }
 
 async fn answer_leases(context: &RelaysContext, connection: u64, requests: &[Vec<u8>]) -> NodeResponse {
     if requests.len() > LEASE_BATCH_MAX {
-        return lease_not_answered(format!("a call has at most {LEASE_BATCH_MAX} requests about leases"));
+        return lease_not_answered(format!("a call can contain at most {LEASE_BATCH_MAX} lease requests"));
     }
     let answers = requests.iter().map(|request| answer_lease(context, connection, request)).collect();
     let responses = collect_answers(answers, sleep(&*context.node.clock, ANSWERS_WAIT)).await;
@@ -313,7 +313,7 @@ impl Drop for RelayHandler {
                 Some(connection) if self.context.is_stopping() => {
                     connection.close(CloseCode::Stopping, crate::context::STOPPING_REASON);
                 }
-                _ => self.close(number, "the relay service restarts"),
+                _ => self.close(number, "the relay service is restarting"),
             }
         }
     }

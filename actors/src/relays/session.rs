@@ -76,7 +76,7 @@ impl SessionHandler {
         let context = Arc::clone(&self.context);
         let relay = self.relay;
         let late =
-            Event::DialFailed { reason: format!("{address} did not answer within {} s", DIAL_TIMEOUT.as_secs()) };
+            Event::DialFailed { reason: format!("{address} did not respond within {} s", DIAL_TIMEOUT.as_secs()) };
         let work = async move {
             let expect = ExpectedPeer { node: Some(relay), role: Role::Relay };
             match dial::dial(&context.node, &address, Protocol::Relay, expect, transport::session()).await {
@@ -97,12 +97,12 @@ impl SessionHandler {
         self.open.push(number);
         self.watch(number, connection.clone(), me);
         let closed = move |reason: String| Event::Closed { connection: number, reason };
-        let late = closed("the relay did not welcome this node in time".to_owned());
+        let late = closed("the relay did not accept the session in time".to_owned());
         let work = async move {
             match connection.call::<NodeRequest, NodeResponse>(&NodeRequest::Hello { session }, CALL_TIMEOUT).await {
                 Ok(NodeResponse::Welcome { policy }) => Event::Welcomed { connection: number, policy },
                 Ok(NodeResponse::Refused(refusal)) => closed(refusal.to_string()),
-                Ok(_) => closed("the relay gave an unexpected answer to the greeting".to_owned()),
+                Ok(_) => closed("the relay sent an unexpected response to the session request".to_owned()),
                 Err(error) => closed(error.to_string()),
             }
         };
@@ -161,7 +161,7 @@ impl SessionHandler {
             if let Ok(NodeResponse::Revocations { signed: Some(signed) }) = asked
                 && let Err(error) = revoke::apply(&context, &signed)
             {
-                tracing::warn!(%relay, %error, "relay's revocations rejected");
+                tracing::warn!(%relay, %error, "rejected the relay's revocations");
             }
         });
     }
@@ -301,8 +301,8 @@ async fn answer(context: &RelaysContext, relay: NodeId, request: RelayRequest) -
         {
             RelayResponse::Refused(Refusal::new(
                 code::RELAY_STALE,
-                format!("the relay is stale for {link}: it has not applied a revocation within 90 s"),
-                "Another relay is tried; check this relay: postroad relay show NAME",
+                format!("the relay is stale for {link}: it did not apply a revocation within 90 s"),
+                "Another relay is tried automatically. Check this relay: postroad relay show NAME",
             ))
         }
         RelayRequest::Drain { version, draining } => {
@@ -312,13 +312,13 @@ async fn answer(context: &RelaysContext, relay: NodeId, request: RelayRequest) -
         }
         // The peer would dial a worker that is about to exit, and that dial would have to time out.
         RelayRequest::ChannelOffer { .. } if context.circuits.is_leaving() => {
-            let message = "this node is changing its worker";
+            let message = "this node is reloading";
             let hint = "It is retried automatically";
             RelayResponse::Refused(Refusal::new(code::SESSION_NOT_READY, message, hint))
         }
         // The socket needs the session's address; the relay offers again when the peer asks again.
         RelayRequest::ChannelOffer { .. } if context.session(relay).is_none() => {
-            let message = "this node's session has not been welcomed yet";
+            let message = "this node's session is not established yet";
             let hint = "It is retried automatically";
             RelayResponse::Refused(Refusal::new(code::SESSION_NOT_READY, message, hint))
         }

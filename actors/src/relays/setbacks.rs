@@ -28,7 +28,7 @@ fn key(peer: NodeId) -> Vec<u8> {
 /// Loads the stored setbacks that have not expired.
 pub(super) fn load(node: &NodeContext, peer: NodeId) -> BTreeMap<NodeId, Setbacks> {
     let stored = read(node, peer).unwrap_or_else(|error| {
-        tracing::warn!(%peer, error, "the stored failures of relays are ignored");
+        tracing::warn!(%peer, error, "ignoring the stored relay failure history");
         Vec::new()
     });
     let now = node.now();
@@ -59,7 +59,7 @@ pub(super) fn store(node: &NodeContext, peer: NodeId, all: &BTreeMap<NodeId, Set
     let value = serde_json::to_vec(&stored.collect::<Vec<_>>()).ok().filter(|_| !all.is_empty());
     let done = move |written: Result<(), StoreError>| {
         if let Err(error) = written {
-            tracing::debug!(%peer, %error, "the failures of relays are not stored, so a restart forgets them");
+            tracing::debug!(%peer, %error, "cannot store the relay failure history; it will be lost on restart");
         }
     };
     // Any error is also passed to `done`.

@@ -46,12 +46,15 @@ impl fmt::Display for StartError {
             Self::Identity(error) => error.fmt(f),
             Self::Consensus(error) => error.fmt(f),
             Self::Socket { what, reason } => {
-                write!(f, "cannot open {what}: {reason}. Free the address, or set another in the configuration")
+                write!(f, "cannot open {what}: {reason}. Free the address, or configure a different one")
             }
             Self::Replicas(reason) => {
-                write!(f, "cannot find out which workloads run here: {reason}. Check the data directory")
+                write!(
+                    f,
+                    "cannot determine which workloads are running on this host: {reason}. Check the data directory"
+                )
             }
-            Self::Tree(reason) => write!(f, "the node's actors did not start: {reason}"),
+            Self::Tree(reason) => write!(f, "the node's actors failed to start: {reason}"),
         }
     }
 }

@@ -19,39 +19,41 @@ pub(super) fn renewals(collector: &mut ProblemCollector<'_>, renewals: &Renewals
     let failure = renewals.certificate_failure.as_deref();
     let reason = failure.map_or_else(String::new, |failure| format!(": {failure}"));
     if renewals.certificate_expires <= now {
-        let message = format!("this node's certificate has expired, so no other node accepts its connections{reason}");
-        let hint = "It is renewed as soon as the node reaches a control node; check that UDP gets there. On a relay, try \
-                    it now: postroad relay renew-certificate NAME";
+        let message =
+            format!("other nodes reject this node's connections, because its certificate has expired{reason}");
+        let hint = "The certificate is renewed as soon as the node reaches a control node, so check that UDP traffic \
+            gets through. To renew a relay's certificate now: postroad relay renew-certificate NAME";
         collector.add_own(at_once(Severity::Failing, "CERTIFICATE_EXPIRED"), "certificate", message, hint);
     } else if failure.is_some() && renewals.certificate_renews <= now {
-        let message = format!("this node's certificate was not renewed{reason}");
-        let hint = "It is retried automatically; the node must reach a promoted control node. On a relay, try it now: \
-                    postroad relay renew-certificate NAME";
+        let message = format!("this node's certificate could not be renewed{reason}");
+        let hint = "Renewal is retried automatically and requires a connection to a promoted control node. To renew a \
+            relay's certificate now: postroad relay renew-certificate NAME";
         collector.add_own(lasting(Severity::AtRisk, "CERTIFICATE_NOT_RENEWED"), "certificate", message, hint);
     }
     let left = renewals.certificate_expires.since(now);
     if !left.is_zero() && left < CERTIFICATE_LEFT_MIN {
         let message = format!("this node's certificate expires within {} h", left.as_secs() / 3_600 + 1);
-        let hint = "The node must reach a control node that signs certificates. See which do: postroad control list";
+        let hint = "Make sure that the node can reach a control node that signs certificates. To list them: postroad \
+            control list";
         collector.add_own(at_once(Severity::AtRisk, "CERTIFICATE_ENDING"), "certificate", message, hint);
     }
     match renewals.lease_ends {
         None => {
-            let message = "this node has no snapshot yet, so it knows neither relays nor links";
-            let hint = "The node waits for a promoted control node. On a control node, run: postroad control list";
+            let message = "this node does not know any relays or links yet, because it has not received a snapshot";
+            let hint = "The node is waiting for a promoted control node. On a control node, run: postroad control list";
             collector.add_own(lasting(Severity::Failing, "SNAPSHOT_NONE"), "snapshot", message, hint);
         }
         Some(ends) if ends <= now => {
-            let message = "the lease of this node's policy has ended: its relay admits no new connections";
-            let hint = "Bring the control nodes back: postroad control list";
+            let message = "this node's relay rejects new connections, because its policy lease has expired";
+            let hint = "Bring the control nodes back online. To see their state: postroad control list";
             collector.add_own(at_once(Severity::Failing, "POLICY_LEASE_ENDED"), "policy", message, hint);
         }
         Some(ends) => {
             let left = ends.since(now);
             let whole = renewals.snapshot_issued.map_or(Duration::ZERO, |issued| ends.since(issued));
             if left < LEASE_LEFT_MIN && left < whole / 2 {
-                let message = "the lease of this node's policy ends within the hour and is not renewed";
-                let hint = "Bring the control nodes back: postroad control list";
+                let message = "this node's policy lease expires within an hour and is not being renewed";
+                let hint = "Bring the control nodes back online. To see their state: postroad control list";
                 collector.add_own(at_once(Severity::Degraded, "POLICY_LEASE_ENDING"), "policy", message, hint);
             }
         }
@@ -66,8 +68,8 @@ pub(super) fn snapshot(collector: &mut ProblemCollector<'_>, node: &NodeContext)
         collector.store_failure(node.name.as_str(), &failure.to_string(), true);
     }
     if let Some(reason) = node.missed_snapshot() {
-        let message = format!("this node applies no new snapshots and keeps running on its last one: {reason}");
-        let hint = "Compare its release and its clock with those of the control nodes: postroad node list";
+        let message = format!("this node is not applying new snapshots and keeps running on its last one: {reason}");
+        let hint = "Check that its release and clock match the control nodes: postroad node list";
         collector.add_own(lasting(Severity::Degraded, "SNAPSHOT_REFUSED"), subject.clone(), message, hint);
     }
     if let Some(held) = node.held_snapshot().filter(|held| !held.unreadable.is_empty()) {
@@ -82,18 +84,19 @@ pub(super) fn clock(collector: &mut ProblemCollector<'_>, ahead: Duration) {
     }
     let hours = ahead.as_secs() / 3_600;
     let message = format!(
-        "this node has seen a time {hours} h later than its host's clock shows, and keeps counting from that \
-         time: its certificate and its leases may count as expired"
+        "this node's certificate and leases may be treated as expired: the node once saw a time {hours} h ahead of the \
+         host's clock and still counts from that time"
     );
-    let hint = "Check the host's clock; once it is right: postroad node reset-time";
+    let hint = "Make sure that the host's clock is correct, then run: postroad node reset-time";
     collector.add_own(at_once(Severity::Degraded, "CLOCK_BEHIND"), "clock", message, hint);
 }
 
 pub(super) fn configuration(collector: &mut ProblemCollector<'_>, node: &NodeContext) {
     let state = addresses::node(&node.registry).and_then(|handle| handle.published());
     let Some(refusal) = state.and_then(|(state, _)| state.configured.refusal.clone()) else { return };
-    let message = format!("the cluster has refused this node's configured address or failure domain: {refusal}");
-    let hint = "Change [relay] advertised or [domain] in its configuration, and run there: postroad node reload";
+    let message = format!("the cluster rejected this node's configured address or failure domain: {refusal}");
+    let hint =
+        "Change [relay] advertised or [domain] in this node's configuration, then reload it: postroad node reload";
     collector.add_own(at_once(Severity::AtRisk, "CONFIGURATION_REFUSED"), "configuration", message, hint);
 }
 
@@ -101,11 +104,11 @@ pub(super) fn actors(collector: &mut ProblemCollector<'_>, actors: &Actors) {
     for actor in &actors.down {
         let error = actor.error.as_deref().unwrap_or("no reason was given");
         let message = match actor.restart_in_ms {
-            Some(ms) => format!("the actor {} has failed and restarts in {ms} ms: {error}", actor.path),
-            None => format!("the actor {} has failed: {error}", actor.path),
+            Some(ms) => format!("actor {} failed and will restart in {ms} ms: {error}", actor.path),
+            None => format!("actor {} failed: {error}", actor.path),
         };
-        let hint = "Unless the host is the cause, as with a full disk, this is a defect. Keep the log, and restart the \
-                    node if it does not recover";
+        let hint = "This is a bug, unless the host has a problem such as a full disk. Save the log, and restart the \
+            node if it does not recover";
         collector.add_own(at_once(Severity::Degraded, "ACTOR_DOWN"), format!("actor {}", actor.path), message, hint);
     }
     for actor in &actors.warnings {
@@ -115,8 +118,8 @@ pub(super) fn actors(collector: &mut ProblemCollector<'_>, actors: &Actors) {
             "stuck" => at_once(Severity::AtRisk, "ACTOR_STUCK"),
             _ => at_once(Severity::AtRisk, "ACTOR_RESTARTS"),
         };
-        let message = format!("the actor {} {}", actor.path, actor.what);
-        let hint = format!("See what it does: postroad actor {}", actor.path);
+        let message = format!("actor {} {}", actor.path, actor.what);
+        let hint = format!("Inspect the actor: postroad actor {}", actor.path);
         collector.add_own(kind, format!("actor {}", actor.path), message, hint);
     }
 }

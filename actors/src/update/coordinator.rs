@@ -73,7 +73,9 @@ impl EffectHandler<Coordinator> for CoordinatorHandler {
                 let back = me.clone();
                 me.spawn(async move {
                     match consensus.step_down().await {
-                        Ok(leader) => tracing::info!(%leader, "stepped down, because this node is next in the update"),
+                        Ok(leader) => {
+                            tracing::info!(%leader, "stepped down as leader because this node is updated next")
+                        }
                         Err(error) => tracing::debug!(%error, "cannot step down for the update yet"),
                     }
                     let _ = back.send(Event::Done);

@@ -71,7 +71,7 @@ impl EffectHandler<Installer> for InstallerHandler {
                 let _ = me.send(self.check());
             }
             Effect::Replace { attempt, archive, force } => {
-                tracing::info!(%attempt, "replacing this node's program for an update");
+                tracing::info!(%attempt, "replacing this node's binary for an update");
                 let number = Attempt { number: attempt.0, force };
                 let begun = archive.map_or_else(|| self.store.go_back(number), |id| self.store.install(id, number));
                 finish(me, async move { Event::Begun { attempt, result: begun.await } });

@@ -69,9 +69,10 @@ impl Component for Workers {
     fn problems(status: &WorkersStatus, input: &StatusInput<'_>, collector: &mut ProblemCollector<'_>) {
         if let Some(path) = &status.outdated_program {
             let message = format!(
-                "the update is half done: keepers and commands still start from {path}, which is of an earlier release"
+                "the update is incomplete: keepers and commands still run from {path}, which is an older release"
             );
-            let hint = "On your own machine, with the node's release, name all hosts: postroad setup CLUSTER TARGET";
+            let hint = "On your own machine, use the node's release to run setup with all hosts: postroad setup \
+                CLUSTER TARGET";
             let subject = format!("node {}", input.name(input.me));
             collector.add_own(lasting(Severity::AtRisk, "UPDATE_NODE_BEHIND"), subject, message, hint);
         }
@@ -90,13 +91,13 @@ impl Component for Workers {
             let name = input.name(node);
             let minutes = RESTARTS_WINDOW.as_secs() / 60;
             let message = format!(
-                "the worker of node {name} was restarted {count} times within {minutes} min, which resets its \
-                 connections; last, {}",
+                "the worker on node {name} restarted {count} times within {minutes} min, which resets its connections; \
+                 last restart: {}",
                 shortened(reason, REASON_BYTES_MAX)
             );
             let hint = format!(
-                "On {name}, read the node's log. If the worker was killed, look for a lack of memory in journalctl -k. \
-                 If an update has brought this: postroad update restore"
+                "Read the node's log on {name}. If the worker was killed, check journalctl -k for out-of-memory kills. \
+                 If this started with an update: postroad update restore"
             );
             let kind = at_once(Severity::Degraded, "WORKER_RESTARTS");
             let subject = format!("node {name}");

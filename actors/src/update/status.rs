@@ -63,7 +63,8 @@ pub fn add_releases(run: &mut RunStatus, reports: &BTreeMap<NodeId, FleetReport>
         let had_it = !run.is_restore && matches!(node.phase, Phase::Done | Phase::Unobserved);
         if had_it && has_gone_back(&runs, &node.goal, node.previous.as_deref()) {
             node.phase = Phase::Failed;
-            node.note = format!("it has gone back to {runs} since; postroad status --verbose on that node says why");
+            node.note =
+                format!("it has since reverted to {runs}; run postroad status --verbose on that node to see why");
         }
         node.runs = Some(runs);
     }
@@ -73,7 +74,7 @@ pub(super) fn problems(run: &RunStatus, input: &StatusInput<'_>, collector: &mut
     if let Some(message) = run.failure()
         && run.state == RunState::Failed
     {
-        let hint = format!("{}; to give up: postroad update abandon", run.advice().unwrap_or_default());
+        let hint = format!("{}; to abandon the update: postroad update abandon", run.advice().unwrap_or_default());
         collector.add(at_once(Severity::AtRisk, "UPDATE_FAILED"), "update", message, hint);
     }
     if run.state != RunState::Finished {
@@ -90,13 +91,14 @@ pub(super) fn problems(run: &RunStatus, input: &StatusInput<'_>, collector: &mut
     let returned = names(Phase::Absent, |runs, node| runs != node.goal);
     let gone_back = names(Phase::Done, |runs, node| has_gone_back(runs, &node.goal, node.previous.as_deref()));
     let (message, hint) = if !returned.is_empty() {
-        let message = format!("these nodes were absent during the {}, and are back: {returned}", run.title());
-        (message, "Let them follow: postroad update retry")
+        let message = format!("these nodes were offline during the {} and are now back: {returned}", run.title());
+        (message, "Apply it to them now: postroad update retry")
     } else if !gone_back.is_empty() && !run.is_restore {
-        let message = format!("these nodes have gone back to an older release since the {}: {gone_back}", run.title());
+        let message = format!("these nodes have reverted to an older release since the {}: {gone_back}", run.title());
         (
             message,
-            "On each of them, postroad status --verbose says why. To update them again: postroad update start ARCHIVE",
+            "Run postroad status --verbose on each node to see why. To update them again: postroad update start \
+             ARCHIVE",
         )
     } else {
         return;

@@ -87,7 +87,7 @@ async fn more_results_than_can_be_fail_the_actor_loudly() {
     rest().await;
     let view = root.registry().view("node/p").unwrap();
     assert_eq!(view.restarts, 1);
-    assert!(view.history[0].error.contains("8 timers and results"), "{}", view.history[0].error);
+    assert!(view.history[0].error.contains("8 pending timers and results"), "{}", view.history[0].error);
 }
 
 #[tokio::test(start_paused = true)]
@@ -132,7 +132,7 @@ async fn tasks_answer_with_events_and_have_a_limit() {
     probe.send(TestEvent::Do(vec![Effect::WorkThatPanics])).unwrap();
     rest().await;
     let view = root.registry().view("node/p").unwrap();
-    assert_eq!(view.history[0].error, "a task of it failed: in a task");
+    assert_eq!(view.history[0].error, "one of its tasks failed: in a task");
     assert!(view.history[0].state_before.as_ref().unwrap().contains("Result(1)"), "{:?}", view.history[0]);
 }
 
@@ -253,7 +253,7 @@ async fn a_failing_effect_is_contained_too() {
     probe.send(TestEvent::Do(vec![Effect::Panic, Effect::SendSelf { times: 1 }])).unwrap();
     rest().await;
     let view = root.registry().view("node/p").unwrap();
-    assert_eq!(view.history[0].error, "carrying out the effects of do: in an effect");
+    assert_eq!(view.history[0].error, "while applying the effects of do: in an effect");
     pass_ms(500).await;
     assert_eq!(log(&probe), ["First"]);
 }

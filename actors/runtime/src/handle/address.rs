@@ -103,7 +103,7 @@ impl Address {
         let context = TraceContext { trace, by: Some(self.entry.path.clone()) };
         let watched = in_context(context, async move {
             if let Err(error) = work::catch(work).await {
-                me.entry.fail(me.incarnation, format!("a task of it failed: {error}"));
+                me.entry.fail(me.incarnation, format!("one of its tasks failed: {error}"));
             }
         });
         self.entry.spawn(runtime, watched)

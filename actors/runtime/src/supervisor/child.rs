@@ -128,7 +128,8 @@ impl SupervisedChild {
 
     pub(super) fn launch(&self, supervisor: ActorCell, report: ExitReport) -> Result<StartFuture, String> {
         let entry = self.entry.clone();
-        let registry = ActorRegistry::upgrade(&entry.registry).ok_or_else(|| "its tree is gone".to_owned())?;
+        let registry =
+            ActorRegistry::upgrade(&entry.registry).ok_or_else(|| "its supervision tree is gone".to_owned())?;
         let context = RuntimeContext {
             clock: entry.clock.clone(),
             entropy: entry.entropy.clone(),

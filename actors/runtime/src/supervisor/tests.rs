@@ -213,7 +213,7 @@ async fn a_child_that_cannot_be_made_is_a_failed_child() {
     let view = root.registry().view("node/flaky").unwrap();
     assert_eq!((view.status, view.restarts), (Status::Alive, 2));
     let errors: Vec<&str> = view.history.iter().map(|restart| restart.error.as_str()).collect();
-    assert_eq!(errors, ["no port", "making it: no luck"]);
+    assert_eq!(errors, ["no port", "while creating it: no luck"]);
 }
 
 #[tokio::test(start_paused = true)]

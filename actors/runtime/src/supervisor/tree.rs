@@ -41,7 +41,7 @@ impl ActorTree {
         let entry = ActorEntry::settle(&context, &path, None, 0, ActorType::new::<Supervision, ()>());
         let own = ActorContext { context: context.clone(), me: Handle::to(entry.clone()), supervisor: None };
         let supervisor = SupervisorHandle::to(own.me.clone(), &context.registry)
-            .ok_or_else(|| format!("{path} was removed while it started"))?;
+            .ok_or_else(|| format!("{path} was removed while it was starting"))?;
         let listed = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| children(&own)))
             .map_err(|panic| format!("listing the children of {path}: {}", panic_text(&*panic)))?;
         let (behavior, handler) = child::assemble(&own, listed)?;

@@ -54,11 +54,11 @@ pub(crate) fn take_over(context: &Arc<RelaysContext>) {
     if taken < left {
         tracing::warn!(
             reset = left - taken,
-            "connections of the last worker were reset: their links have changed, or their records are unreadable"
+            "reset connections from the previous worker because their links changed or their records are unreadable"
         );
     }
     if taken > 0 {
-        tracing::info!(flows = taken, "connections taken over from the last worker");
+        tracing::info!(flows = taken, "took over connections from the previous worker");
     }
 }
 

@@ -29,7 +29,7 @@ use crate::{
     relays::{RelaysContext, circuits::StreamGuard},
 };
 
-const GONE: &str = "the other end has lost the connection in a reload";
+const GONE: &str = "the peer lost the connection during a reload";
 
 /// A detached flow. The other end can find it as soon as this value is created.
 ///
@@ -57,7 +57,7 @@ impl Detached {
         context: &RelaysContext,
         place: &FlowPlace,
     ) -> Result<(LocalEnd, Attachment), &'static str> {
-        let (keeping, claimed) = self.0.ok_or("the other end has used one tunnel for two connections")?;
+        let (keeping, claimed) = self.0.ok_or("the peer used one tunnel for two connections")?;
         let attaching = async {
             if place.identity.consumer {
                 attach_as_consumer(context, place).await
@@ -68,10 +68,11 @@ impl Detached {
         let attachment = tokio::select! {
             biased;
             attachment = attaching => attachment?,
-            () = sleep(&*context.node.clock, context.flow_wait()) => return Err("the other end has not come back from a reload"),
+            () = sleep(&*context.node.clock, context.flow_wait()) => return Err("the peer did not come back after a \
+                reload"),
         };
         // If this worker has deposited the connection meanwhile, it belongs to the next one.
-        let end = keeping.take().ok_or("this worker has left")?;
+        let end = keeping.take().ok_or("this worker has exited")?;
         Ok((end, attachment))
     }
 }
@@ -100,7 +101,7 @@ async fn attach_as_target(
 ) -> Result<Attachment, &'static str> {
     let (mut stream, guard) = tokio::select! {
         biased;
-        claimed = claimed => claimed.map_err(|_| "its two ends disagree after a reload on how much was sent")?,
+        claimed = claimed => claimed.map_err(|_| "the two ends disagree on how much data was sent before a reload")?,
         () = wait_until_consumer_is_gone(context, place) => return Err(GONE),
     };
     let (send, _) = stream.halves().ok_or(GONE)?;

@@ -26,7 +26,7 @@ pub(crate) async fn request_close(context: &RelaysContext, circuit: &Circuit) {
         let mut stream = match Stream::open(&circuit.connection, &frame, std::future::pending()).await {
             Ok(stream) => stream,
             Err(StreamError::Before(reason) | StreamError::During(reason)) => {
-                return tracing::debug!(peer = %circuit.key.peer, reason, "a circuit ended before it was closed");
+                return tracing::debug!(peer = %circuit.key.peer, reason, "a circuit ended unexpectedly");
             }
         };
         if let Some((_, receive)) = stream.halves() {

@@ -47,7 +47,7 @@ pub(crate) async fn take(context: &Arc<RelaysContext>, link: LinkId, tcp: TcpStr
     let Some(view) = context.settled_link(link).await else { return reset(tcp) };
     let counters = Arc::new(FlowCounters::new(context.node.clock.clone()));
     if !spawn(context, link, view, (tcp, origin), counters) {
-        tracing::warn!(%link, "too many flows are open: the connection was reset");
+        tracing::warn!(%link, "reset a connection because too many flows are open");
     }
 }
 
@@ -117,7 +117,8 @@ async fn strip_proxy_header(
     }
     match proxy_header::read(&mut tcp, &*context.node.clock).await {
         Ok(header) => {
-            tracing::debug!(peer = %tcp.peer, client = %header.client(tcp.peer), "client named by a PROXY header");
+            tracing::debug!(peer = %tcp.peer, client = %header.client(tcp.peer), "client address taken from a PROXY \
+                header");
             Ok(tcp)
         }
         Err(invalid) => {

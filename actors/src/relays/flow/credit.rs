@@ -56,6 +56,6 @@ pub(super) async fn accept(circuit: &Circuit, mut stream: Stream) {
 /// Closes the circuit, because its flows would wait forever without notices.
 fn close(circuit: &Circuit) {
     if circuit.connection.close_reason().is_none() {
-        circuit.connection.close(CloseCode::Protocol, "the other end has broken off its notices of credit");
+        circuit.connection.close(CloseCode::Protocol, "the peer aborted its flow control stream");
     }
 }

@@ -57,7 +57,7 @@ async fn read(receive: &mut Receiver) -> Option<DetachMessage> {
 /// Closes the circuit when an exchange fails halfway. One end may have marked streams without the other knowing which,
 /// so the end of any stream could be misread.
 fn break_off(circuit: &Circuit) {
-    circuit.connection.close(CloseCode::Refused, "the peer broke off while flows were being detached");
+    circuit.connection.close(CloseCode::Refused, "the peer aborted while flows were being detached");
     circuit.drain_flows();
 }
 
@@ -152,7 +152,7 @@ pub(super) async fn follow(circuits: &Circuits, circuit: &Circuit, stream: Strea
     };
     if last? == DetachMessage::Leaving {
         circuits.expect_return(circuit.key.peer, clock.now());
-        circuit.connection.close(CloseCode::Done, "the peer changes its worker");
+        circuit.connection.close(CloseCode::Done, "the peer is reloading");
     }
     Some(())
 }

@@ -149,7 +149,7 @@ impl ListedLane {
         let peer = self.circuit.key.peer;
         let relay = self.channel.relay;
         if self.table().avoid(self.context.node.now(), LanePath { peer, relay }, duration, reason.to_owned()) {
-            tracing::info!(%peer, %relay, reason, seconds = duration.as_secs(), "lanes avoid a relay");
+            tracing::info!(%peer, %relay, reason, seconds = duration.as_secs(), "avoiding a relay for lanes");
         }
     }
 
@@ -349,10 +349,12 @@ impl fmt::Display for OpenError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Connect(address, kind) => write!(f, "no TCP connection to {address} ({kind})"),
-            Self::Refused(code) => write!(f, "it refuses lanes ({code})"),
-            Self::Unanswered => f.write_str("it does not answer, or its release has no lanes"),
-            Self::PeerAbsent => f.write_str("the other node does not reach it over TCP, or its release has no lanes"),
-            Self::Declined => f.write_str("the other node accepts no lane for the flow"),
+            Self::Refused(code) => write!(f, "it rejects lanes ({code})"),
+            Self::Unanswered => f.write_str("it does not respond, or its release does not support lanes"),
+            Self::PeerAbsent => {
+                f.write_str("the other node cannot reach it over TCP, or its release does not support lanes")
+            }
+            Self::Declined => f.write_str("the other node does not accept a lane for this flow"),
         }
     }
 }

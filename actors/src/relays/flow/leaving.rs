@@ -79,7 +79,7 @@ impl RelaysContext {
             let peer = self.peer_name(*peer);
             let seconds = DETACH_AGREE_TIMEOUT.as_secs();
             return Err(Deferred(format!(
-                "{peer} has connections with this node, and did not answer within {seconds} s"
+                "{peer} has open connections to this node and did not respond within {seconds} s"
             )));
         }
         for (_, exchange) in late {
@@ -100,7 +100,7 @@ impl RelaysContext {
             let peer = self.peer_name(peer);
             let seconds = DETACH_TIMEOUT.as_secs();
             return Err(Deferred(format!(
-                "a connection with {peer} was still opening, or still had bytes in flight, after {seconds} s"
+                "after {seconds} s, a connection to {peer} was still opening or had data in flight"
             )));
         }
         Ok(())

@@ -78,14 +78,14 @@ impl fmt::Display for LinkTestError {
         match self {
             Self::LinkAbsent => f.write_str("this node has no such link"),
             Self::NotConsumer => f.write_str("this node is not a consumer of the link; run the test on a consumer"),
-            Self::GrantAbsent => f.write_str("this node holds no grant for the link yet"),
+            Self::GrantAbsent => f.write_str("this node has no grant for the link yet"),
             Self::NotOpened(reason) => f.write_str(reason),
-            Self::Ended(error) => write!(f, "the test ended: {error}"),
-            Self::RelayAbsent => f.write_str("no relay carries the link's circuit"),
+            Self::Ended(error) => write!(f, "the test was aborted: {error}"),
+            Self::RelayAbsent => f.write_str("no relay is available for the link's circuit"),
             Self::SessionAbsent => f.write_str("there is no session with the relay in use"),
-            Self::Stalled => f.write_str("the flow has not resumed in time"),
-            Self::Lost { sent, arrived } => write!(f, "{sent} bytes were sent and {arrived} arrived"),
-            Self::Altered { number } => write!(f, "message {number} came back as another one"),
+            Self::Stalled => f.write_str("the flow did not resume in time"),
+            Self::Lost { sent, arrived } => write!(f, "sent {sent} bytes, but {arrived} arrived"),
+            Self::Altered { number } => write!(f, "the echo of message {number} does not match what was sent"),
         }
     }
 }
@@ -113,7 +113,7 @@ async fn open(context: &Arc<RelaysContext>, link: LinkId, kind: LinkTestKind) ->
     let opening = OpenRequest { context, link, view: &view, grant, purpose: Purpose::Test(kind) };
     let opened = opening.open(None).await.map_err(|error| LinkTestError::NotOpened(error.to_string()))?;
     let OpenTunnel { mut stream, guard, .. } = opened;
-    let (send, receive) = stream.take().ok_or_else(|| ended("the stream is over"))?;
+    let (send, receive) = stream.take().ok_or_else(|| ended("the stream has ended"))?;
     Ok(LinkTest { send, receive, key: guard.circuit().key, _guard: guard })
 }
 

@@ -48,11 +48,13 @@ pub enum LoadTestError {
 impl fmt::Display for LoadTestError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::NoChannel => f.write_str("no link of the node has a path through the relay; try a link's other end"),
-            Self::Refused(code) => write!(f, "the relay refuses the traffic ({code})"),
-            Self::Unanswered => f.write_str("the relay does not answer, or its release has no lanes"),
-            Self::Connection(error) => write!(f, "a TCP connection to the relay has failed: {error}"),
-            Self::NothingArrived => f.write_str("nothing came back over TCP in time"),
+            Self::NoChannel => {
+                f.write_str("none of this node's links has a path through the relay; try from the other end of a link")
+            }
+            Self::Refused(code) => write!(f, "the relay rejected the traffic ({code})"),
+            Self::Unanswered => f.write_str("the relay does not respond, or its release does not support lanes"),
+            Self::Connection(error) => write!(f, "a TCP connection to the relay failed: {error}"),
+            Self::NothingArrived => f.write_str("timed out waiting for a response over TCP"),
         }
     }
 }

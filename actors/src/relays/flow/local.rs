@@ -84,7 +84,7 @@ pub(super) fn take_over(context: &Arc<RelaysContext>) {
     for ((link, generation), mut path) in parcels.filter_map(splice_parcel::unpack::<Route>) {
         let view = context.link(link).filter(|view| view.generation == generation);
         let Some(view) = view.filter(|_| !context.is_revoked(link, generation)) else {
-            tracing::warn!(%link, "a connection of the last worker was reset: its link has changed");
+            tracing::warn!(%link, "reset a connection from the previous worker because its link changed");
             path.reset();
             continue;
         };

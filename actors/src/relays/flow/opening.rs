@@ -105,7 +105,7 @@ impl std::fmt::Display for OpenError {
         match self {
             Self::Free(refused) | Self::Refused(refused) => f.write_str(&refused.reason),
             Self::Ended(end) => end.fmt(f),
-            Self::Leaving => f.write_str("this node is changing its worker"),
+            Self::Leaving => f.write_str("this node is reloading"),
         }
     }
 }
@@ -290,7 +290,7 @@ impl OpenRequest<'_> {
             Some(code) if code.allows_retry() => OpenError::Free(refusal.into()),
             _ => OpenError::Refused(OpenRefusal {
                 code: refusal.code,
-                reason: format!("{refusal}; whether the target has connected is not known"),
+                reason: format!("{refusal}; the connection to the target may or may not have been opened"),
             }),
         }
     }
@@ -336,7 +336,7 @@ impl OpenRequest<'_> {
             let limit = answered_by.map_or(give_up, |since| since.saturating_add(ADMISSION_TIMEOUT).min(give_up));
             if self.context.node.now() >= limit {
                 let silent =
-                    || OpenRefusal { code: code::RELAY_SILENT, reason: "no relay answered in time".to_owned() };
+                    || OpenRefusal { code: code::RELAY_SILENT, reason: "no relay responded in time".to_owned() };
                 return Answer::Refused(last.as_ref().map_or_else(silent, OpenRefusal::from));
             }
             sleep(&*self.context.node.clock, ADMIT_PAUSE).await;
@@ -374,8 +374,8 @@ impl OpenRequest<'_> {
         let name = self.context.relay(relay).map_or_else(|| relay.to_string(), |view| view.name.to_string());
         Refusal::new(
             code,
-            format!("relay {name} refuses new tunnels, so it is tried only now and then"),
-            format!("See why: postroad explain {} {name}", self.view.name),
+            format!("relay {name} refuses new tunnels, so it is only retried occasionally"),
+            format!("For details: postroad explain {} {name}", self.view.name),
         )
     }
 

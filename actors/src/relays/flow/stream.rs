@@ -133,14 +133,15 @@ impl Stream {
         let opened = tokio::select! {
             biased;
             opened = circuit.quinn().open_bi() => opened,
-            () = limit => return Err(StreamError::Before("the other end accepts no more connections now".to_owned())),
+            () = limit => return Err(StreamError::Before("the peer cannot accept more connections right \
+                now".to_owned())),
         };
         let (send, receive) = opened.map_err(|error| StreamError::Before(lost(&error)))?;
         let is_refused = !may_use(send.id().into());
         let mut stream = Self::new(send, receive);
         if is_refused {
             stream.end(ResetCode::Withdrawn);
-            return Err(StreamError::Before("one of the two nodes is changing its worker".to_owned()));
+            return Err(StreamError::Before("one of the two nodes is reloading".to_owned()));
         }
         if let Some((send, _)) = stream.halves() {
             let written = send.write_all(&framed(frame)).await;

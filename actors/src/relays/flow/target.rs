@@ -155,7 +155,7 @@ async fn dispatch_stream(
     let tunnel = Tunnel { id: frame.tunnel, link: frame.link, generation: frame.generation, purpose };
     let task = move |flow_guard| run(task_context, flow_guard, tunnel, (stream, Some(stream_guard)), counters);
     if !Flows::spawn(&context, view, task) {
-        tracing::warn!(%consumer, "too many flows are open: a tunnel was reset");
+        tracing::warn!(%consumer, "reset a tunnel because too many flows are open");
     }
 }
 
@@ -364,7 +364,7 @@ pub(in crate::relays) async fn connect(
     link: LinkId,
     generation: Generation,
 ) -> Result<TcpStream, String> {
-    let target = context.link(link).and_then(|view| view.target_address).ok_or("the link is gone")?;
+    let target = context.link(link).and_then(|view| view.target_address).ok_or("the link no longer exists")?;
     let connected = dial(context, &target).await.map_err(|error| error.to_string());
     let failure = connected.as_ref().err().map(String::as_str);
     context.target_tried(link, generation, failure);
@@ -383,9 +383,9 @@ impl fmt::Display for TargetError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Network(error) => error.fmt(f),
-            Self::NoAddress(target) => write!(f, "{target} has no address"),
+            Self::NoAddress(target) => write!(f, "{target} does not resolve to an address"),
             Self::Silent(target) => {
-                write!(f, "{target} did not answer within {} s", TARGET_CONNECT_TIMEOUT.as_secs())
+                write!(f, "{target} did not respond within {} s", TARGET_CONNECT_TIMEOUT.as_secs())
             }
         }
     }

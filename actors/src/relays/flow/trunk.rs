@@ -75,7 +75,7 @@ async fn send(context: &Arc<RelaysContext>, circuit: &Arc<Circuit>) -> Option<()
     lock(&circuit.trunk).outbox = Some(Arc::clone(&outbox));
     if !trunk::send(&outbox, (lane, context.node.settings.lane_after_bytes), halves, &**circuit).await {
         // The circuit resends whatever a relay loses, so either the circuit has ended or the other node is faulty.
-        circuit.connection.close(CloseCode::Protocol, "the other end has not taken all that a trunk carried");
+        circuit.connection.close(CloseCode::Protocol, "the peer did not receive all data that was sent over a trunk");
     }
     outbox.release();
     Some(())

@@ -227,7 +227,7 @@ impl Pair {
         for (circuit, relay, reason) in moves.iter().copied() {
             // If the move fails, the next check sees where the circuit is and retries.
             if let Err(error) = context.socket.move_to(CircuitKey { peer, circuit }, relay, reason) {
-                tracing::debug!(%peer, %circuit, %relay, %error, "a circuit did not move");
+                tracing::debug!(%peer, %circuit, %relay, %error, "a circuit could not be moved");
             }
         }
         has_probes || !moves.is_empty()

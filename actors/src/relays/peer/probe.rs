@@ -35,7 +35,7 @@ pub(super) async fn probe_all(
             ProbeResult::Transient => {
                 tracing::info!(%peer, %relay, "a move was deferred by a transient condition, retried by itself");
             }
-            ProbeResult::Failed => tracing::warn!(%peer, %relay, "a move has failed: nothing passes through the relay"),
+            ProbeResult::Failed => tracing::warn!(%peer, %relay, "a move failed because the relay forwards no traffic"),
         }
         results.insert(relay, result);
     }

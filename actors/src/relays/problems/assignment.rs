@@ -34,9 +34,10 @@ fn failed_moves(status: &Status, input: &StatusInput<'_>, collector: &mut Proble
     for (relay, pairs) in pairs {
         let kind = at_once(Severity::Degraded, "REBALANCE_FAILED");
         let name = input.name(relay);
-        let message = format!("flows could not move to relay {name}, which forwards nothing {}", some(pairs));
-        let hint = "They stay where they work, and the move is retried after 5 min. Once the relay or its firewall is \
-                    mended, retry it at once: postroad relay rebalance";
+        let message =
+            format!("connections could not move to relay {name}, because it forwards no traffic {}", some(pairs));
+        let hint = "The connections stay on a working relay, and the move is retried after 5 min. Fix the relay or its \
+            firewall. To retry immediately: postroad relay rebalance";
         if input.knows_fleet() {
             collector.add(kind, format!("relay {name}"), message, hint);
         } else {
@@ -61,7 +62,9 @@ fn on_control_alone(status: &Status, input: &StatusInput<'_>, collector: &mut Pr
             let name = input.name(*node);
             let message =
                 format!("no relay off the control nodes is reachable from {name}, so the link depends on them");
-            let hint = format!("Check the outgoing firewall of {name}: postroad relay test --from {name}");
+            let hint = format!(
+                "Check the outbound firewall rules on {name}, then test again: postroad relay test --from {name}"
+            );
             collector.add(lasting(Severity::Ok, "LINK_DEPENDS_ON_CONTROL"), format!("node {name}"), message, hint);
         }
     }
@@ -74,8 +77,9 @@ fn protected_ends(status: &Status, input: &StatusInput<'_>, collector: &mut Prob
         let name = input.name(*node);
         let links = some(links.map(|link| &link.name));
         if !links.is_empty() {
-            let message = format!("{name} is protected, so it refuses its ends of the links {links}");
-            let hint = format!("Move those ends to another node, or have the owner of {name} unset relay.protected");
+            let message = format!("{name} is protected and does not serve its end of these links: {links}");
+            let hint =
+                format!("Move those link ends to another node, or ask the owner of {name} to unset relay.protected");
             collector.add(at_once(Severity::Degraded, "LINK_END_PROTECTED"), format!("node {name}"), message, hint);
         }
     }

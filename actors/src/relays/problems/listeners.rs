@@ -10,8 +10,8 @@ use crate::{
 
 const KIND: Kind = at_once(Severity::Degraded, "LINK_LISTEN_FAILED");
 
-const HTTP_HINT: &str = "A port that is in use is retried automatically. Otherwise correct [http] in the node's postroad.toml, then: \
-                         postroad node reload";
+const HTTP_HINT: &str = "If the port is in use, the node retries automatically. Otherwise, fix [http] in the node's \
+    postroad.toml and reload: postroad node reload";
 
 pub(super) fn find(status: &Status, input: &StatusInput<'_>, collector: &mut ProblemCollector<'_>) {
     for link in &status.links {
@@ -21,9 +21,9 @@ pub(super) fn find(status: &Status, input: &StatusInput<'_>, collector: &mut Pro
             add_to_fleet(collector, input, input.me, &link.name, listen, reason);
             continue;
         }
-        let message = format!("link {} does not listen on {listen}: {reason}", link.name);
+        let message = format!("link {} cannot listen on {listen}: {reason}", link.name);
         let hint =
-            if listen_address(listen).is_ok() { "Free the address; it is retried automatically" } else { HTTP_HINT };
+            if listen_address(listen).is_ok() { "Free the address. The node retries automatically" } else { HTTP_HINT };
         collector.add_own(KIND, format!("link {}", link.name), message, hint);
     }
     let Some(agreed) = &input.agreed else { return };
@@ -51,10 +51,10 @@ fn add_to_fleet(
 ) {
     let node = input.name(node);
     let reason = shortened(reason, REASON_BYTES_MAX);
-    let message = format!("{node} reports: link {link} does not listen on {listen}: {reason}");
+    let message = format!("on {node}, link {link} cannot listen on {listen}: {reason}");
     let hint = if listen_address(listen).is_ok() {
         format!(
-            "Free the address on {node}, where it is retried automatically, or choose another address: postroad link \
+            "Free the address on {node}; the node retries automatically. To use another address instead: postroad link \
              set {link} --from {node}=ADDRESS:PORT"
         )
     } else {

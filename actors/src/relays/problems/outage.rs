@@ -13,7 +13,8 @@ use crate::{
 
 const CODE: &str = "LINK_DOWN";
 
-const BOTH_ENDS: &str = "Check that both run and reach a common relay: postroad status, on each";
+const BOTH_ENDS: &str =
+    "On both nodes, check that the node is running and that they can reach a common relay: postroad status";
 
 /// Why no traffic passes between a consumer and the target of a link.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -85,11 +86,11 @@ fn report(collector: &mut ProblemCollector<'_>, input: &StatusInput<'_>, link: &
     let mut causes: Vec<String> =
         down.iter().map(|(consumer, cause)| describe(input, cause, *consumer, link.target)).collect();
     causes.dedup();
-    let message = format!("link {} carries nothing{only}: {}", link.name, some(causes));
+    let message = format!("link {} is down{only}: {}", link.name, some(causes));
     let (kind, hint) = match first {
         Cause::Silent(node) => (
             input.silence(*node, severity, CODE),
-            format!("Check whether it runs: postroad status, on {}", input.name(*node)),
+            format!("On {}, check whether the node is running: postroad status", input.name(*node)),
         ),
         Cause::NoPath(_) => (lasting(severity, CODE), BOTH_ENDS.to_owned()),
         Cause::NoRelay => (at_once(severity, CODE), BOTH_ENDS.to_owned()),
@@ -106,10 +107,10 @@ fn describe(input: &StatusInput<'_>, cause: &Cause, consumer: NodeId, target: No
     let from = input.name(consumer);
     let to = input.name(target);
     match cause {
-        Cause::Silent(node) => format!("{} does not report to the control nodes", input.name(*node)),
+        Cause::Silent(node) => format!("{} is not reporting to the control nodes", input.name(*node)),
         Cause::NoPath(None) => format!("there is no circuit between {from} and {to}"),
         Cause::NoPath(Some(reason)) => format!("there is no circuit between {from} and {to} ({reason})"),
-        Cause::NoRelay => format!("no relay carries the circuit between {from} and {to}"),
+        Cause::NoRelay => format!("no relay is available for the circuit between {from} and {to}"),
     }
 }
 

@@ -18,9 +18,10 @@ pub(super) fn find(status: &Status, input: &StatusInput<'_>, collector: &mut Pro
         };
         // Sanitize the reason, because it may come from another node.
         let reason = cleaned(&failure.reason, REASON_BYTES_MAX);
-        let message = format!("{which} of link {link} did not reach its target {address} from {node}: {reason}");
+        let message = format!("{which} on link {link} could not reach the target {address} from {node}: {reason}");
         let hint = format!(
-            "Check that the target runs and that {node} reaches it; if its address is wrong: postroad link retarget {link} --to HOST:PORT"
+            "Check that the target is running and reachable from {node}. If its address is wrong: postroad link \
+             retarget {link} --to HOST:PORT"
         );
         let began = input.now.before(Duration::from_secs(failure.seconds.min(input.now.0 / 1_000)));
         let kind = at_once(Severity::Failing, "LINK_TARGET_UNREACHABLE").since(began);

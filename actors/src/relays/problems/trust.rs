@@ -28,8 +28,8 @@ pub(super) fn is_revoked(session_error: &str) -> bool {
 pub(super) fn find(relays: &[Relay], input: &StatusInput<'_>, collector: &mut ProblemCollector<'_>) {
     for relay in relays.iter().filter(|relay| refuses_all_controls(relay.id, input)) {
         let message = format!(
-            "relay {} trusts no key that the cluster signs with, so it gets no new policy: its last snapshot revokes the \
-             control nodes, and whichever signed that may be compromised",
+            "relay {} cannot receive policy updates, because it no longer trusts any of the cluster's signing keys: \
+             its last snapshot revoked the control nodes, and the node that signed it may be compromised",
             relay.name
         );
         let kind = lasting(Severity::Degraded, "RELAY_DISTRUSTS_CLUSTER");
@@ -45,19 +45,20 @@ pub(super) fn revoked_control(session: &Session, input: &StatusInput<'_>, collec
     let subject = format!("control {}", session.name);
     if state.awaits_host(session.relay) && SessionFailure(error).is_about_revocation() {
         let message = format!(
-            "the lost control node {name} runs again at {}, and is refused; with other lost ones it may go on as a \
-             cluster of its own, and run workloads a second time",
+            "control node {name} was declared lost but is running again at {}; this cluster rejects it, but it could \
+             form a separate cluster with other lost control nodes and run duplicate workloads",
             session.address
         );
         let hint = format!(
-            "Switch it off. To use its host again, move its data directory away: postroad node re-enroll {name}"
+            "Shut it down. To reuse its host, move its data directory away and re-enroll it: postroad node re-enroll \
+             {name}"
         );
         collector.add_own(lasting(Severity::Degraded, "CONTROL_REMOVED_RUNS"), subject, message, hint);
     } else if state.issuers.contains_key(&session.relay) && is_revoked(error) {
-        let message = format!("the control node {name} refuses this node as removed from the cluster");
+        let message = format!("control node {name} rejects this node as removed from the cluster");
         let hint = format!(
-            "If {name} went on alone by control recover, or this node was replaced, switch this node off: what it shows \
-             and does is no longer the cluster's. To find out, on {name}: postroad status"
+            "If control recover was run on {name}, or this node was replaced, shut this node down: it is no longer \
+             part of the cluster, and its status is outdated. To find out, run on {name}: postroad status"
         );
         collector.add_own(lasting(Severity::Degraded, "CONTROL_DISOWNED"), subject, message, hint);
     }
@@ -74,17 +75,18 @@ fn way_back(relay: &Relay, input: &StatusInput<'_>) -> String {
     let name = &relay.name;
     if !relay.local {
         return format!(
-            "Remove any stolen control node first, and then re-enrol the relay: postroad relay re-enroll {name}"
+            "First remove any compromised control node, then re-enroll the relay: postroad relay re-enroll {name}"
         );
     }
     let first = match input.releases.get(&relay.id).filter(|release| release.level == Level::FIRST) {
         Some(release) => format!(
-            "Release {} cannot pin the keys again, so update the pool first, and begin by hand on {name}",
+            "Release {} cannot restore trust in the keys, so update the relays first, starting with a manual upgrade \
+             of {name}",
             release.version
         ),
-        None => format!("Restart {name}, which pins the keys again if its log proves them valid"),
+        None => format!("Restart {name}. It trusts the keys again if its log proves that they are valid"),
     };
-    format!("{first}. Otherwise remove it, and invite it again: postroad control remove {name}")
+    format!("{first}. Otherwise, remove the node and add it again: postroad control remove {name}")
 }
 
 #[cfg(test)]
@@ -146,12 +148,12 @@ mod tests {
         let seen = ProblemAges::default();
         let mut input = StatusInput::of_reports([].into(), &seen);
         assert!(way_back(&relay(false), &input).ends_with("postroad relay re-enroll ber"));
-        assert!(way_back(&relay(true), &input).starts_with("Restart ber, which pins the keys again"));
+        assert!(way_back(&relay(true), &input).starts_with("Restart ber. It trusts the keys again"));
         input.releases.insert(RELAY, Release::unannounced());
         assert_eq!(
             way_back(&relay(true), &input),
-            "Release 0.1.0 cannot pin the keys again, so update the pool first, and begin by hand on ber. Otherwise \
-             remove it, and invite it again: postroad control remove ber"
+            "Release 0.1.0 cannot restore trust in the keys, so update the relays first, starting with a manual \
+             upgrade of ber. Otherwise, remove the node and add it again: postroad control remove ber"
         );
     }
 }

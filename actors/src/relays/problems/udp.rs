@@ -11,7 +11,7 @@ use crate::{
     relays::status::{Session, Status},
 };
 
-const COST: &str = "TCP costs more CPU and stalls on each lost packet";
+const COST: &str = "TCP uses more CPU and stalls on every lost packet";
 
 pub(super) fn find(status: &Status, input: &StatusInput<'_>, collector: &mut ProblemCollector<'_>) {
     let relays = status.relays.list.iter().filter(|relay| is_closed(relay.id, input));
@@ -19,8 +19,9 @@ pub(super) fn find(status: &Status, input: &StatusInput<'_>, collector: &mut Pro
     for relay in relays {
         let name = &relay.name;
         let address = &relay.address;
-        let message = format!("no other node reaches relay {name} by UDP, so their packets to it travel over TCP");
-        let hint = format!("Allow incoming UDP to {address} in the firewall of {name} and of its provider: {COST}");
+        let message =
+            format!("traffic to relay {name} has fallen back to TCP, because no other node can reach it over UDP");
+        let hint = format!("Allow incoming UDP to {address} in the firewall on {name} and at its provider. {COST}");
         collector.add(lasting(Severity::AtRisk, "UDP_BLOCKED"), format!("relay {name}"), message, hint);
         closed.insert(relay.id);
     }
@@ -30,8 +31,8 @@ pub(super) fn find(status: &Status, input: &StatusInput<'_>, collector: &mut Pro
         .filter(|session| session.up && session.relay != input.me && !closed.contains(&session.relay));
     own(&others.collect::<Vec<_>>(), collector);
     if let Some(reason) = status.relay_service.as_ref().and_then(|relay| relay.tcp_failure.as_ref()) {
-        let message = format!("nodes in networks that block UDP do not reach this relay: {reason}");
-        let hint = "Free the TCP port of its listening address; it is retried automatically";
+        let message = format!("nodes on networks that block UDP cannot reach this relay: {reason}");
+        let hint = "Free the TCP port of the relay's listen address. The node retries automatically";
         collector.add_own(lasting(Severity::AtRisk, "RELAY_TCP_CLOSED"), "relay service", message, hint);
     }
 }
@@ -69,10 +70,10 @@ fn own(sessions: &[&Session], collector: &mut ProblemCollector<'_>) {
     }
     let names = some(&over_tcp);
     let hint = if over_tcp.len() < sessions.len() {
-        format!("UDP reaches other relays from here, so allow incoming UDP in the firewall of {names}: {COST}")
+        format!("Allow incoming UDP in the firewall on {names}. This node can reach other relays over UDP. {COST}")
     } else {
-        format!("Allow outgoing UDP to the relays' ports, and incoming UDP on {names}: {COST}")
+        format!("Allow outgoing UDP to the relays' ports, and incoming UDP on {names}. {COST}")
     };
-    let message = format!("UDP gets no answer from {names}, so packets to them travel over TCP");
+    let message = format!("traffic to {names} has fallen back to TCP, because UDP gets no response");
     collector.add_own(lasting(Severity::AtRisk, "UDP_BLOCKED"), "sessions", message, hint);
 }

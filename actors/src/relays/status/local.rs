@@ -129,7 +129,7 @@ pub(super) fn circuits(context: &RelaysContext, input: &StatusInput<'_>) -> Vec<
 pub fn opens(context: &RelaysContext, key: CircuitKey, status: &CircuitStatus) -> String {
     let Some(circuit) = context.circuits.get(key) else { return "it is not established yet".to_owned() };
     if circuit.is_closing() {
-        return "it is closing: no relay needs it".to_owned();
+        return "it is closing because no relay needs it".to_owned();
     }
     let Some(relay) = current_relay(status) else { return RelayExclusion::NoRelay.describe().to_owned() };
     let links = context.peer_links();
@@ -138,13 +138,13 @@ pub fn opens(context: &RelaysContext, key: CircuitKey, status: &CircuitStatus) -
         Some(RelayExclusion::Refuses) => {
             let code = links.iter().find_map(|link| context.refuses(relay, *link)).unwrap_or(code::OTHER);
             format!(
-                "{} ({code}): other relays are tried first, and this one every {} s",
+                "{} ({code}): other relays are preferred, and this relay is retried every {} s",
                 RelayExclusion::Refuses.describe(),
                 RELAY_BACKOFF_RETRY.as_secs()
             )
         }
         Some(exclusion) => exclusion.describe().to_owned(),
-        None => "its relay takes new connections".to_owned(),
+        None => "its relay accepts new connections".to_owned(),
     }
 }
 

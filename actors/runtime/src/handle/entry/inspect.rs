@@ -214,7 +214,7 @@ impl AnyActor for ActorEntry {
         life.history.push_back(RestartView {
             wall_ms: wall.0,
             error: match exit {
-                Exit::Normal => "ended, though it must always run".to_owned(),
+                Exit::Normal => "exited unexpectedly".to_owned(),
                 Exit::Killed => "was killed".to_owned(),
                 Exit::Failed(error) => error.clone(),
             },
