@@ -13,14 +13,15 @@ use crate::{
 /// Splits `host:port`. The host is lowercased and IPv6 brackets are removed, so that equal hosts compare equal.
 ///
 /// # Errors
-/// `ADDRESS_INVALID`. `what` names the address in the error message.
+/// `ADDRESS_INVALID`. `what` names the address in the error message. A restore can store that message in its
+/// findings, so it must be the same in every release.
 pub fn host_and_port(what: &str, text: &str) -> Result<(String, u16), Refusal> {
     let refuse = |why: &str| {
         let shown: String = text.chars().take(80).collect();
         Refusal::new(
             code::ADDRESS_INVALID,
             format!("{what} is {shown:?}, {why}"),
-            "Write host:port, for example relay.example.org:9443, 192.0.2.7:9443 or [2001:db8::7]:9443",
+            "Use the form host:port, for example relay.example.org:9443, 192.0.2.7:9443 or [2001:db8::7]:9443",
         )
     };
     if text.len() > ADDRESS_BYTES_MAX {
@@ -85,10 +86,10 @@ pub fn listen_address(text: &str) -> Result<SocketAddr, Refusal> {
             Err(Refusal::new(
                 code::ADDRESS_INVALID,
                 format!(
-                    "the listen address is {shown:?}, which is not ip:port or localhost:port with a port from 1 \
+                    "the listen address {shown:?} is invalid: expected ip:port or localhost:port, with a port from 1 \
                      to 65535"
                 ),
-                "Write for example localhost:5432, 127.0.0.1:5432 or [::1]:5432",
+                "Use an address such as localhost:5432, 127.0.0.1:5432 or [::1]:5432",
             ))
         }
     }
@@ -115,7 +116,7 @@ pub(crate) fn listener_free<'a>(
         if listen_addresses(listen).is_ok_and(|mut others| others.any(|other| listeners_conflict(other, address))) {
             return Err(Refusal::new(
                 code::LISTEN_TAKEN,
-                format!("{node} listens on {listen} for the {kind} {name} already"),
+                format!("{node} already listens on {listen} for {kind} {name}"),
                 "Choose another address or port",
             ));
         }

@@ -31,7 +31,7 @@ impl FromStr for Digest {
     type Err = &'static str;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
-        const WRONG: &str = "a SHA-256 has 64 hexadecimal digits";
+        const WRONG: &str = "a SHA-256 hash must have 64 hexadecimal digits";
         let digits: Vec<u32> = text.chars().map(|digit| digit.to_digit(16)).collect::<Option<_>>().ok_or(WRONG)?;
         let digits: [u32; 64] = digits.try_into().map_err(|_| WRONG)?;
         Ok(Self(core::array::from_fn(|at| (digits[2 * at] * 16 + digits[2 * at + 1]) as u8)))
@@ -82,7 +82,7 @@ impl Description {
             Some("its architecture is not a name such as x86_64".to_owned())
         } else {
             (self.program_bytes > PROGRAM_BYTES_MAX)
-                .then(|| format!("its program has more than {} MiB", PROGRAM_BYTES_MAX >> 20))
+                .then(|| format!("its binary is larger than {} MiB", PROGRAM_BYTES_MAX >> 20))
         }
     }
 }
@@ -108,11 +108,11 @@ impl Archive {
     /// `RELEASE_DAMAGED`.
     pub fn check(&self) -> Result<(), Refusal> {
         let defect = if !(1..=ARCHIVE_BYTES_MAX).contains(&self.bytes) {
-            Some(format!("it is empty or has more than {} MiB", ARCHIVE_BYTES_MAX >> 20))
+            Some(format!("it is empty or larger than {} MiB", ARCHIVE_BYTES_MAX >> 20))
         } else if self.signature.len() > SIGNATURE_BYTES_MAX {
-            Some(format!("its signature has more than {SIGNATURE_BYTES_MAX} bytes"))
+            Some(format!("its signature is longer than {SIGNATURE_BYTES_MAX} bytes"))
         } else if self.key.len() != 16 || !self.key.bytes().all(|digit| digit.is_ascii_hexdigit()) {
-            Some("the id of its key is not 16 hexadecimal digits".to_owned())
+            Some("its key ID is not 16 hexadecimal digits".to_owned())
         } else {
             self.description.defect()
         };
@@ -123,7 +123,7 @@ impl Archive {
 /// The error for a file that is not an intact release archive. `defect` is a clause that describes the problem.
 #[must_use]
 pub fn damaged(defect: &str) -> Refusal {
-    let hint = "Copy the archive again, or build it again with .ci/package";
+    let hint = "Copy the archive again, or rebuild it with .ci/package";
     Refusal::new(code::RELEASE_DAMAGED, format!("the archive is unusable: {defect}"), hint)
 }
 
@@ -131,10 +131,10 @@ pub fn damaged(defect: &str) -> Refusal {
 #[must_use]
 pub fn unknown_key(key: &str, trusted: impl IntoIterator<Item = String>) -> Refusal {
     let trusted = Some(some(trusted)).filter(|ids| !ids.is_empty());
-    let has = trusted.map_or_else(|| "is not set".to_owned(), |ids| format!("has only {ids}"));
-    let message = format!("the archive is signed by key {key}, and the node's update.keys {has}");
+    let has = trusted.map_or_else(|| "is not set".to_owned(), |ids| format!("contains only {ids}"));
+    let message = format!("the archive is signed by key {key}, but the node's update.keys {has}");
     let hint =
-        "If you trust that key, add it to update.keys in the node's configuration, and then: postroad node reload";
+        "If you trust that key, add it to update.keys in the node's configuration and reload: postroad node reload";
     Refusal::new(code::RELEASE_KEY_UNKNOWN, message, hint)
 }
 

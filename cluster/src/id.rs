@@ -162,7 +162,11 @@ pub struct NameError(String);
 
 impl fmt::Display for NameError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{:?} is not a valid name: use 1 to 63 of a-z, 0-9 and -, not beginning or ending with -", self.0)
+        write!(
+            f,
+            "{:?} is not a valid name: use 1 to 63 characters from a-z, 0-9 and -, not starting or ending with -",
+            self.0
+        )
     }
 }
 

@@ -89,7 +89,7 @@ impl FleetReport {
         if bytes <= REPORT_BYTES_MAX {
             return Ok(());
         }
-        let found = format!("the report has {bytes} bytes, {REPORT_BYTES_MAX} at most are kept");
+        let found = format!("the report is {bytes} bytes, which exceeds the limit of {REPORT_BYTES_MAX}");
         Err(Refusal::new(code::TOO_MANY, found, "Check that this node and the control nodes run the same release"))
     }
 }

@@ -48,7 +48,7 @@ pub const POLICY_LEASE_HOURS: SettingInfo = SettingInfo {
     min: 1,
     max: 168,
     default: 72,
-    why: "how long relays admit new connections while the control plane is down",
+    why: "how long relays keep accepting new connections while the control plane is down",
     make: Setting::PolicyLeaseHours,
 };
 
@@ -58,7 +58,8 @@ pub const GRANT_HOURS: SettingInfo = SettingInfo {
     min: 1,
     max: 224,
     default: 4,
-    why: "how long a node's permission to use a link is valid; at least 4/3 of the policy lease is always used",
+    why: "how long a node's permission to use a link stays valid; the effective value is at least 4/3 of the policy \
+        lease",
     make: Setting::GrantHours,
 };
 
@@ -68,7 +69,7 @@ pub const FLOW_WAIT_SECONDS: SettingInfo = SettingInfo {
     min: 1,
     max: 3_600,
     default: 60,
-    why: "how long open connections wait for a relay when none is reachable, before they are reset",
+    why: "how long open connections are kept while no relay is reachable, before they are reset",
     make: Setting::FlowWaitSeconds,
 };
 
@@ -78,7 +79,8 @@ pub const HEALTH_PROBE_SECONDS: SettingInfo = SettingInfo {
     min: 10,
     max: 300,
     default: 30,
-    why: "how often each node probes a server; a verdict takes about three intervals, and a shorter interval adds load",
+    why: "how often each node probes a server; detecting a failure takes about three intervals, and a shorter interval \
+        adds load",
     make: Setting::HealthProbeSeconds,
 };
 
@@ -88,7 +90,7 @@ pub const HEALTH_RUN_LENGTH: SettingInfo = SettingInfo {
     min: 2,
     max: 8,
     default: 3,
-    why: "how many probes in a row must fail before a node reports a server as unreachable",
+    why: "how many consecutive probes must fail before a node reports a server as unreachable",
     make: Setting::HealthRunLength,
 };
 
@@ -98,8 +100,8 @@ pub const HEALTH_FRESH_PERCENT: SettingInfo = SettingInfo {
     min: 150,
     max: 400,
     default: 150,
-    why: "how long a run of failures must last, and how long a probe's result counts, in percent of \
-         health_probe_seconds; two probes can be 120 % apart",
+    why: "how long probes must keep failing, and how long a probe result stays valid, as a percentage of \
+        health_probe_seconds; consecutive probes can be up to 120 % apart",
     make: Setting::HealthFreshPercent,
 };
 
@@ -109,7 +111,7 @@ pub const HEALTH_ZONE_QUORUM: SettingInfo = SettingInfo {
     min: 2,
     max: 10,
     default: 2,
-    why: "how many independent nodes of one zone must fail to reach a server before it is taken out of its routes",
+    why: "how many independent nodes in one zone must fail to reach a server before it is removed from its routes",
     make: Setting::HealthZoneQuorum,
 };
 
@@ -119,8 +121,8 @@ pub const HEALTH_QUORUM: SettingInfo = SettingInfo {
     min: 2,
     max: 10,
     default: 3,
-    why: "how many independent nodes must fail to reach a server before it is taken out of its routes; where only \
-         two report, both decide together, unless a quorum was raised",
+    why: "how many independent nodes must fail to reach a server before it is removed from its routes; if only two \
+        nodes report, those two are enough, unless either quorum setting was raised",
     make: Setting::HealthQuorum,
 };
 
@@ -165,7 +167,7 @@ impl Setting {
     pub fn parse(name: &str, text: &str) -> Result<Self, String> {
         let Some(known) = ALL.iter().find(|known| known.name == stored_name(name)) else {
             let names: Vec<_> = ALL.iter().map(|known| shown_name(known.name)).collect();
-            return Err(format!("there is no setting {name:?}; there are {}", names.join(", ")));
+            return Err(format!("unknown setting {name:?}; valid settings are {}", names.join(", ")));
         };
         let name = shown_name(name);
         match text.parse::<u64>() {

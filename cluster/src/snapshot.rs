@@ -283,11 +283,11 @@ impl core::fmt::Display for SnapshotRefusal {
     fn fmt(&self, f: &mut core::fmt::Formatter<'_>) -> core::fmt::Result {
         match self {
             Self::WrongRecipient => f.write_str("the snapshot is for another cluster or node"),
-            Self::NotNewer { active, came } => write!(f, "the snapshot is {came}, the active one {active}"),
-            Self::VersionJump { came } => write!(f, "the snapshot's version {came} is too far ahead to be true"),
-            Self::Invalid(reason) => write!(f, "the snapshot's media table is wrong: {reason}"),
-            Self::Newer(level) => write!(f, "the snapshot has format level {level} and needs {}", level.releases()),
-            Self::Expired => f.write_str("the snapshot's lease has ended"),
+            Self::NotNewer { active, came } => write!(f, "received snapshot {came}, but {active} is already active"),
+            Self::VersionJump { came } => write!(f, "the snapshot's version {came} is implausibly far ahead"),
+            Self::Invalid(reason) => write!(f, "the snapshot's media table is invalid: {reason}"),
+            Self::Newer(level) => write!(f, "the snapshot has format level {level} and requires {}", level.releases()),
+            Self::Expired => f.write_str("the snapshot's lease has expired"),
             Self::Early { by } => {
                 write!(f, "the snapshot is {} min ahead of this node's clock: check both clocks", by.as_secs() / 60)
             }

@@ -262,14 +262,14 @@ impl ClusterState {
         if index <= self.version.0 {
             return Err(Refusal::new(
                 code::ENTRY_OLD,
-                format!("the entry is v{index}, the state {}", self.version),
+                format!("the log entry is v{index}, but the state is already at {}", self.version),
                 "Propose the command again",
             ));
         }
         match expected {
             Some(expected) if expected != self.version => Err(Refusal::new(
                 code::VERSION_CHANGED,
-                format!("the command was meant for {expected}, the state is now {}", self.version),
+                format!("the cluster state changed from {expected} to {} before the command ran", self.version),
                 "Check the current state, then run the command again: postroad status",
             )),
             _ => Ok(()),
@@ -287,15 +287,15 @@ impl ClusterState {
             (None, _) => {
                 return Err(Refusal::new(
                     code::NOT_FOUNDED,
-                    "the cluster was not created yet",
+                    "the cluster has not been created yet",
                     "Create it on its first control node: postroad init NAME --authority FILE",
                 ));
             }
             (Some(cluster), Action::ClusterInit { .. }) => {
                 return Err(Refusal::new(
                     code::ALREADY_FOUNDED,
-                    format!("the cluster {cluster} exists already"),
-                    "Join it instead, with the command that postroad token create prints",
+                    format!("cluster {cluster} already exists"),
+                    "Join it instead, using the command that postroad token create prints",
                 ));
             }
             (Some(_), _) => {}
@@ -303,8 +303,8 @@ impl ClusterState {
         let Some(record) = self.nodes.get(&by) else {
             return Err(Refusal::new(
                 code::NOT_ALLOWED,
-                format!("{by}, which proposed this, is not a node of the cluster"),
-                "Run the command on a control node, or join first, with the command that postroad token create prints",
+                format!("the command came from {by}, which is not a node of the cluster"),
+                "Run the command on a control node, or first join using the command that postroad token create prints",
             ));
         };
         let own = match action {
@@ -323,7 +323,7 @@ impl ClusterState {
         }
         Err(Refusal::new(
             code::NOT_ALLOWED,
-            format!("{} is neither a certified control node nor an operator and may only change itself", record.name),
+            format!("{} can only change itself: it is not a certified control node or an operator", record.name),
             "Run the command on a control node",
         ))
     }
@@ -402,7 +402,7 @@ impl ClusterState {
             return Err(Refusal::new(
                 code::SETTING_OUT_OF_BOUNDS,
                 format!("{} is {value}, but must be from {} to {}: {}", known.name, known.min, known.max, known.why),
-                "See the bounds of all settings: postroad setting list",
+                "See the allowed range of each setting: postroad setting list",
             ));
         }
         if setting::value(&self.settings, known) == value {
@@ -473,7 +473,7 @@ impl ClusterState {
     pub fn node(&self, node: NodeId) -> Result<&NodeRecord, Refusal> {
         self.nodes.get(&node).ok_or_else(|| {
             let found = if self.revoked_nodes.contains(&node) { "was removed" } else { "is not a node of the cluster" };
-            Refusal::new(code::NODE_UNKNOWN, format!("{node} {found}"), "See all nodes: postroad node list")
+            Refusal::new(code::NODE_UNKNOWN, format!("{node} {found}"), "List the nodes: postroad node list")
         })
     }
 
@@ -489,8 +489,8 @@ impl ClusterState {
         }
         Err(Refusal::new(
             code::ROLE_MISSING,
-            format!("{} does not have the role {role}, which this needs", record.name),
-            "See the roles of every node: postroad node list",
+            format!("{} does not have the required role {role}", record.name),
+            "See each node's roles: postroad node list",
         ))
     }
 }

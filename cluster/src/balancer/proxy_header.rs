@@ -122,18 +122,18 @@ pub enum ProxyHeaderError {
 impl fmt::Display for ProxyHeaderError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Missing => f.write_str("it began without a PROXY header, which this address has to send"),
-            Self::Late => f.write_str("its PROXY header did not come in time"),
-            Self::Ended => f.write_str("it ended within its PROXY header"),
-            Self::VersionOne => f.write_str("its PROXY header is of version 1; have the sender use version 2"),
-            Self::Version(version) => write!(f, "its PROXY header is of version {version}, which does not exist"),
+            Self::Missing => f.write_str("it did not start with a PROXY header, which is required from this address"),
+            Self::Late => f.write_str("its PROXY header did not arrive in time"),
+            Self::Ended => f.write_str("it closed in the middle of its PROXY header"),
+            Self::VersionOne => f.write_str("its PROXY header uses version 1; configure the sender to use version 2"),
+            Self::Version(version) => write!(f, "its PROXY header has the unknown version {version}"),
             Self::Command(command) => write!(f, "its PROXY header has the unknown command {command}"),
             Self::Family(family) => {
                 write!(f, "its PROXY header has the family {family:#04x}, which is not a stream protocol")
             }
-            Self::Length(length) => write!(f, "its PROXY header has {length} bytes, too few for its addresses"),
-            Self::Extension => f.write_str("its PROXY header has extensions that do not fit its length"),
-            Self::Checksum => f.write_str("its PROXY header has a wrong checksum"),
+            Self::Length(length) => write!(f, "its PROXY header is too short for its addresses ({length} bytes)"),
+            Self::Extension => f.write_str("the extensions in its PROXY header do not match the header's length"),
+            Self::Checksum => f.write_str("its PROXY header has an invalid checksum"),
         }
     }
 }

@@ -31,15 +31,15 @@ pub(super) fn add(
         }
         return Err(Refusal::new(
             code::NAME_TAKEN,
-            format!("there is a balancer {name} already"),
-            format!("Choose another name, or change the existing one: postroad balancer set {name}"),
+            format!("balancer {name} already exists"),
+            format!("Choose another name, or change the existing balancer: postroad balancer set {name}"),
         ));
     }
     if records.len() >= BALANCERS_MAX {
         return Err(Refusal::new(
             code::TOO_MANY,
-            format!("a cluster has at most {BALANCERS_MAX} balancers"),
-            "Remove what is not needed: postroad balancer list, postroad balancer remove",
+            format!("the cluster has reached its limit of {BALANCERS_MAX} balancers"),
+            "Remove unused balancers: postroad balancer list, postroad balancer remove",
         ));
     }
     check_spec(records, &name, &spec, cluster)?;
@@ -64,7 +64,7 @@ pub(super) fn set(
         return Err(Refusal::new(
             code::BALANCER_CHANGED,
             format!(
-                "the balancer {name} was changed meanwhile: its version is {}, and this command was meant for \
+                "balancer {name} was modified concurrently: it is now at version {}, but this command expected \
                  {changed}",
                 known.changed
             ),
@@ -94,10 +94,10 @@ pub(super) fn check_removal(records: &Records, node: NodeId, name: &Name) -> Res
     };
     // A balancer cannot be taken off its last node, so that case needs a different hint.
     let hint = if record.spec.on.len() > 1 {
-        format!("Take it off first: postroad balancer set {balancer} --off {name}")
+        format!("Remove the balancer from the node first: postroad balancer set {balancer} --off {name}")
     } else {
         format!(
-            "Have another node run it: postroad balancer set {balancer} --on NODE --off {name}; or remove it: \
+            "Move the balancer to another node: postroad balancer set {balancer} --on NODE --off {name}; or remove it: \
              postroad balancer remove {balancer}"
         )
     };
@@ -108,20 +108,23 @@ fn check_spec(records: &Records, name: &Name, spec: &BalancerSpec, cluster: &dyn
     let invalid = |what: String, hint: &str| Err(Refusal::new(code::BALANCER_INVALID, what, hint));
     if spec.databases.is_empty() {
         return invalid(
-            format!("the balancer {name} would route to no database node"),
-            "Name the database nodes by their ids: --to db-1=10.0.0.1:5432",
+            format!("balancer {name} would have no database nodes"),
+            "Specify the database nodes by ID: --to db-1=10.0.0.1:5432",
         );
     }
     if spec.on.is_empty() {
         return invalid(
-            format!("no node would run the balancer {name}"),
-            &format!("Name a node: --on NODE; or remove the balancer: postroad balancer remove {name}"),
+            format!("no node would run balancer {name}"),
+            &format!("Specify a node: --on NODE; or remove the balancer: postroad balancer remove {name}"),
         );
     }
     if spec.databases.len() > NODES_MAX || spec.on.len() > BALANCER_RUNNERS_MAX {
         return Err(Refusal::new(
             code::TOO_MANY,
-            format!("a balancer routes to at most {NODES_MAX} database nodes and runs on {BALANCER_RUNNERS_MAX}"),
+            format!(
+                "a balancer can route to at most {NODES_MAX} database nodes and run on at most {BALANCER_RUNNERS_MAX} \
+                 nodes"
+            ),
             "Use one balancer for each database cluster",
         ));
     }
@@ -131,7 +134,7 @@ fn check_spec(records: &Records, name: &Name, spec: &BalancerSpec, cluster: &dyn
             let shown: String = database.chars().take(80).collect();
             return invalid(
                 format!("{shown:?} {wrong}"),
-                "For PostgreSQL the id is any name; for MariaDB and MySQL it is the server_id",
+                "For PostgreSQL, the ID can be any name. For MariaDB and MySQL, it must be the server_id",
             );
         }
         let place = host_and_port(&format!("the address of {database}"), address)?;
@@ -140,7 +143,7 @@ fn check_spec(records: &Records, name: &Name, spec: &BalancerSpec, cluster: &dyn
         };
         if let Some((other, _)) = spec.databases.iter().find(same) {
             return invalid(
-                format!("{other} and {database} are both at {address}"),
+                format!("{other} and {database} have the same address, {address}"),
                 "Give every database node its own address",
             );
         }
@@ -155,16 +158,16 @@ fn check_room(records: &Records, name: &Name, spec: &BalancerSpec) -> Result<(),
     if databases > BALANCER_DATABASES_MAX {
         return Err(Refusal::new(
             code::TOO_MANY,
-            format!("the balancers of a cluster route to at most {BALANCER_DATABASES_MAX} database nodes in all"),
-            "Remove what is not needed: postroad balancer list, postroad balancer remove",
+            format!("all balancers combined can route to at most {BALANCER_DATABASES_MAX} database nodes"),
+            "Remove unused balancers: postroad balancer list, postroad balancer remove",
         ));
     }
     let full = |node: &&NodeId| others().filter(|other| other.on.contains(*node)).count() >= BALANCERS_PER_NODE_MAX;
     match spec.on.iter().find(full) {
         Some(node) => Err(Refusal::new(
             code::TOO_MANY,
-            format!("{node} runs {BALANCERS_PER_NODE_MAX} balancers, the most a node may"),
-            "Give it to another node: --on NODE",
+            format!("{node} has reached its limit of {BALANCERS_PER_NODE_MAX} balancers"),
+            "Run the balancer on another node: --on NODE",
         )),
         None => Ok(()),
     }
@@ -200,7 +203,7 @@ pub(super) fn check(records: &Records, cluster: &dyn ClusterInfo) -> Result<(), 
 fn unknown(name: &Name) -> Refusal {
     Refusal::new(
         code::BALANCER_UNKNOWN,
-        format!("there is no balancer {name}"),
-        "See all balancers: postroad balancer list",
+        format!("balancer {name} does not exist"),
+        "List the balancers: postroad balancer list",
     )
 }

@@ -231,12 +231,18 @@ impl FailureCause {
     pub const fn hint(self) -> &'static str {
         match self {
             Self::Authority => {
-                "An error that the authority reports is its own, and passes. If it has not answered, check the URL of \
-                 its directory, and that the control nodes reach it. If they do not trust its certificate, enable the authority again with --ca FILE"
+                "If the CA reported an error, the problem is on its side and is usually temporary. If it did not \
+                 respond, check its directory URL and that the control nodes can reach it. If they do not trust its \
+                 certificate, enable the CA again with --ca FILE"
             }
-            Self::Validation => "Check that each DNS record of the name leads to port 80 of one of its ingress nodes",
-            Self::RateLimit => "Wait for the authority's rate limit, or give the ingress nodes a certificate file",
-            Self::Refusal => "Correct what the authority names, or give the ingress nodes a certificate file",
+            Self::Validation => {
+                "Check that every DNS record for the name points to one of its ingress nodes, and that port 80 is \
+                 reachable"
+            }
+            Self::RateLimit => {
+                "Wait for the CA's rate limit to reset, or install a certificate file on the ingress nodes"
+            }
+            Self::Refusal => "Fix the problem that the CA reported, or install a certificate file on the ingress nodes",
             Self::Cluster => "Check that the control nodes and the name's ingress nodes are up",
         }
     }

@@ -20,7 +20,7 @@ use crate::{
     sealed::Sealed,
 };
 
-const SEE_LIST: &str = "See every name and its certificate: postroad certificate list";
+const SEE_LIST: &str = "List the host names and their certificates: postroad certificate list";
 
 /// The steps of an order are not audited. `certificate list` shows them, and they would only clutter the audit log.
 const UNAUDITED: Applied = Applied::Changed { audit: None };
@@ -54,13 +54,17 @@ fn check_authority(Authority { directory, roots }: &Authority) -> Result<(), Ref
     if server.is_empty() || !is_plain || directory.len() > DIRECTORY_BYTES_MAX {
         return Err(Refusal::new(
             code::ADDRESS_INVALID,
-            "the authority is neither a known name nor an https:// URL without a password",
-            "Name letsencrypt, letsencrypt-staging, or the URL of an ACME directory",
+            "the CA must be a known name or an https:// URL without a password",
+            "Specify letsencrypt, letsencrypt-staging, or the URL of an ACME directory",
         ));
     }
     if roots.iter().map(|root| root.len() + 1).sum::<usize>() > ROOTS_BYTES_MAX {
-        let found = format!("the root certificates have more than {} KiB, the limit", ROOTS_BYTES_MAX >> 10);
-        return Err(Refusal::new(code::TOO_MANY, found, "Use a file with only the root of the authority's server"));
+        let found = format!("the root certificates exceed the limit of {} KiB", ROOTS_BYTES_MAX >> 10);
+        return Err(Refusal::new(
+            code::TOO_MANY,
+            found,
+            "Use a file that contains only the root certificate for the CA's server",
+        ));
     }
     Ok(())
 }
@@ -79,7 +83,7 @@ impl Obstacle {
     #[must_use]
     pub fn refusal(self, host: &str) -> Refusal {
         let (reason, hint) = self.explain();
-        Refusal::new(code::ACME_IMPOSSIBLE, format!("no certificate is ordered for {host}: {reason}"), hint)
+        Refusal::new(code::ACME_IMPOSSIBLE, format!("cannot order a certificate for {host}: {reason}"), hint)
     }
 }
 
@@ -115,7 +119,7 @@ pub(super) fn begin(
     let served = cluster.secure_hosts(None);
     check_host(records, &host, &served)?;
     if records.order.is_some() || records.due(&host) > entry.at {
-        let found = format!("{host} is not due, or another order is under way");
+        let found = format!("{host} is not due for renewal, or another order is in progress");
         return Err(Refusal::new(code::VERSION_CHANGED, found, SEE_LIST));
     }
     let others = records.hosts.keys().filter(|known| **known != host);
@@ -141,14 +145,14 @@ fn running(records: &mut CertificateRecords, id: Version) -> Result<(&mut Order,
 }
 
 fn unusable(found: &str) -> Refusal {
-    Refusal::new(code::ACME_IMPOSSIBLE, found, "Check the authority's settings, or choose another authority")
+    Refusal::new(code::ACME_IMPOSSIBLE, found, "Check the CA's settings, or choose another CA")
 }
 
 fn check_size(sealed: &Sealed) -> Result<(), Refusal> {
     if sealed.ciphertext.0.len() <= ISSUED_BYTES_MAX {
         return Ok(());
     }
-    Err(unusable(&format!("the key and its chain have more than {} KiB, the limit", ISSUED_BYTES_MAX >> 10)))
+    Err(unusable(&format!("the key and its certificate chain exceed the limit of {} KiB", ISSUED_BYTES_MAX >> 10)))
 }
 
 pub(super) fn account(records: &mut CertificateRecords, order: Version, sealed: Sealed) -> Result<Applied, Refusal> {
@@ -176,7 +180,7 @@ pub(super) fn challenge(
             && text.bytes().all(|byte| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_'))
     };
     if !is_base64url(&challenge.token) || !is_base64url(&challenge.thumbprint) {
-        return Err(unusable("the authority's challenge has an invalid token"));
+        return Err(unusable("the CA's challenge has an invalid token"));
     }
     order.challenge = Some(challenge);
     Ok(UNAUDITED)
@@ -196,7 +200,7 @@ pub(super) fn issued(
     let (order, record) = running(records, order)?;
     check_size(&sealed)?;
     if expires < entry.at.after(ISSUED_LIFETIME_MIN) {
-        return Err(unusable("the new certificate has already expired, if the cluster's clock is right"));
+        return Err(unusable("the new certificate has already expired according to the cluster's clock"));
     }
     let issued = Issued { sealed, validity: Validity { starts: entry.at, expires }, readers: BTreeSet::new() };
     *record = HostRecord { issued: Some(issued), ..HostRecord::default() };

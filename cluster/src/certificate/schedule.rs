@@ -73,35 +73,39 @@ impl Obstacle {
     pub const fn explain(self) -> (&'static str, &'static str) {
         match self {
             Self::Wildcard => (
-                "ACME cannot prove a wildcard name over HTTP",
-                "Put its certificate into the directory http.certificates of each ingress node, or give the workload \
-                 an address for each name",
+                "ACME cannot validate a wildcard name over HTTP",
+                "Put its certificate in the http.certificates directory on each ingress node, or give the workload a \
+                 separate address for each name",
             ),
             Self::Address => (
-                "the cluster orders no certificates for IP addresses",
+                "the cluster does not order certificates for IP addresses",
                 "Use a host name, or set http.certificate and http.key on the ingress node",
             ),
             Self::Disabled => (
                 "ACME is not enabled",
-                "Put a certificate into the directory http.certificates of each ingress node, or have the cluster \
-                 order it: postroad certificate enable letsencrypt --agree-terms",
+                "Put a certificate in the http.certificates directory on each ingress node, or enable ACME: postroad \
+                 certificate enable letsencrypt --agree-terms",
             ),
-            Self::Unreported => ("no node that serves it reports", "See which nodes are down: postroad status"),
+            Self::Unreported => {
+                ("none of the nodes that serve it is reporting", "See which nodes are down: postroad status")
+            }
             Self::Unneeded => (
-                "each of its nodes has a certificate file or accepts no TLS",
-                "Replace the file. The cluster orders a certificate for a node with http.listen_tls that has no file",
+                "each of its nodes either has a certificate file or does not accept TLS",
+                "Replace the file. The cluster only orders a certificate for nodes that have http.listen_tls and no \
+                 certificate file",
             ),
             Self::UnusableFile => (
-                "none is ordered while a certificate file there is unusable, since it may be for this name",
-                "Correct or remove the file that this names on the ingress node: postroad config check",
+                "ordering is paused because an unusable certificate file on an ingress node may be for this name",
+                "Fix or remove the file. To find it, run on the ingress node: postroad config check",
             ),
             Self::NoPlainListener => (
-                "no node that serves it accepts the authority's challenge on port 80",
-                "Set http.listen on its ingress nodes, and reload them: postroad node reload",
+                "none of the nodes that serve it accepts the ACME challenge on port 80",
+                "Set http.listen on its ingress nodes, then reload them: postroad node reload",
             ),
             Self::Full => (
-                "the cluster has as many certificates as it can store",
-                "Put a certificate, perhaps a wildcard, into the directory http.certificates of each ingress node",
+                "the cluster has reached its certificate limit",
+                "Put a certificate, such as a wildcard certificate, in the http.certificates directory on each ingress \
+                 node",
             ),
         }
     }

@@ -95,7 +95,7 @@ pub fn behind(state: &ClusterState, announced: &Announcements, level: Level) -> 
             Some(format!("{} (release {}, level {})", record.name, release.version, release.level))
         }
         Some(announced) if announced.is_fresh() => None,
-        _ => Some(format!("{} (it has not reported its release lately)", record.name)),
+        _ => Some(format!("{} (has not reported its release recently)", record.name)),
     });
     let mut names: Vec<String> = behind.collect();
     let more = names.len().saturating_sub(NAMED_MAX);
@@ -109,8 +109,9 @@ pub fn behind(state: &ClusterState, announced: &Announcements, level: Level) -> 
 pub fn name_behind(state: &ClusterState, announced: &Announcements, message: &str) -> Refusal {
     let next = state.level.next();
     let Some(names) = behind(state, announced, next) else {
-        let hint = "Raise the level; afterwards no node can go back to an earlier release: postroad node raise-level";
-        return Refusal::new(code::LEVEL_TOO_LOW, format!("{message}; every node reads level {next}"), hint);
+        let hint = "Raise the format level. After that, nodes cannot be downgraded to an earlier release: postroad \
+            node raise-level";
+        return Refusal::new(code::LEVEL_TOO_LOW, format!("{message}; every node supports level {next}"), hint);
     };
     let mut unreachable = Vec::new();
     let mut has_old_release = false;
@@ -122,7 +123,10 @@ pub fn name_behind(state: &ClusterState, announced: &Announcements, message: &st
     }
     let hint = match &state.cluster {
         Some(cluster) if !has_old_release => replacement_hint(cluster.as_str(), &unreachable),
-        _ => format!("Run {} on them, or remove those that are gone; then: postroad node raise-level", next.releases()),
+        _ => format!(
+            "Upgrade them to {}, or remove the nodes that no longer exist. Then run: postroad node raise-level",
+            next.releases()
+        ),
     };
     Refusal::new(code::LEVEL_TOO_LOW, format!("{message}; these nodes are behind: {names}"), hint)
 }

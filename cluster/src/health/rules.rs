@@ -35,15 +35,15 @@ pub(super) fn add(
         }
         return Err(Refusal::new(
             code::NAME_TAKEN,
-            format!("there is a server {name} already"),
-            format!("Choose another name, or change the existing one: postroad health server set {name}"),
+            format!("server {name} already exists"),
+            format!("Choose another name, or change the existing server: postroad health server set {name}"),
         ));
     }
     if records.servers.len() >= SERVERS_MAX {
         return Err(Refusal::new(
             code::TOO_MANY,
-            format!("a cluster has at most {SERVERS_MAX} servers"),
-            "Remove what is not needed: postroad health server list, postroad health server remove",
+            format!("the cluster has reached its limit of {SERVERS_MAX} servers"),
+            "Remove unused servers: postroad health server list, postroad health server remove",
         ));
     }
     check_spec(&name, &spec, cluster)?;
@@ -72,7 +72,7 @@ pub(super) fn set(
         return Err(Refusal::new(
             code::SERVER_CHANGED,
             format!(
-                "the server {name} was changed meanwhile: its version is {}, and this command was meant for {changed}",
+                "server {name} was modified concurrently: it is now at version {}, but this command expected {changed}",
                 known.changed
             ),
             format!("Check its current state, then run the command again: postroad health server show {name}"),
@@ -103,8 +103,8 @@ fn check_route_entries(entries: usize) -> Result<(), Refusal> {
     }
     Err(Refusal::new(
         code::TOO_MANY,
-        format!("all routes together would list {entries} servers, and the limit is {ROUTE_ENTRIES_MAX}"),
-        "Let sites with the same servers share a route: postroad health route list",
+        format!("all routes combined would list {entries} servers, but the limit is {ROUTE_ENTRIES_MAX}"),
+        "Use one route for sites that have the same servers. To list the routes: postroad health route list",
     ))
 }
 
@@ -204,7 +204,7 @@ pub(super) fn check_removal(records: &HealthRecords, node: NodeId, name: &Name) 
     };
     Err(Refusal::new(
         code::NODE_HAS_SERVERS,
-        format!("the server {server} runs on {name}"),
+        format!("server {server} runs on {name}"),
         format!("Remove it first: postroad health server remove {server}"),
     ))
 }
@@ -215,8 +215,8 @@ fn check_spec(name: &Name, spec: &ServerSpec, cluster: &dyn ClusterInfo) -> Resu
         cluster.check_role(node, Role::Node)?;
         if spec.domain != FailureDomain::default() {
             return invalid(
-                format!("{name} runs on a node, which has a failure domain and a zone of its own"),
-                "Set them in [domain] of the node's postroad.toml, and restart it",
+                format!("{name} runs on a node, so it uses that node's failure domain and zone"),
+                "Set them under [domain] in the node's postroad.toml, then restart the node",
             );
         }
     }
@@ -225,8 +225,9 @@ fn check_spec(name: &Name, spec: &ServerSpec, cluster: &dyn ClusterInfo) -> Resu
         (None, Some(_)) if spec.checker => {}
         (None, _) => {
             return invalid(
-                format!("nobody could probe {name}, since it has no address"),
-                "Give the address that clients dial: --address HOST:PORT; only a checker on a node can do without",
+                format!("{name} cannot be probed because it has no address"),
+                "Specify the address that clients connect to: --address HOST:PORT. Only a checker on a node can omit \
+                 it",
             );
         }
     }
@@ -235,21 +236,21 @@ fn check_spec(name: &Name, spec: &ServerSpec, cluster: &dyn ClusterInfo) -> Resu
     }
     if (spec.checker || spec.local.is_some() || spec.probe.protocol == Protocol::Relay) && spec.node.is_none() {
         return invalid(
-            format!("{name} has no node, but a checker, a local check or a relay needs one"),
-            "Name the node that runs there: --on NODE",
+            format!("{name} has no node, but a checker, a local check or a relay requires one"),
+            "Specify the node that it runs on: --on NODE",
         );
     }
     if spec.routes.len() > ROUTES_PER_SERVER_MAX {
         return invalid(
-            format!("{name} would serve {} routes, and the limit is {ROUTES_PER_SERVER_MAX}", spec.routes.len()),
-            "Give it fewer: --route NAME",
+            format!("{name} would serve {} routes, but the limit is {ROUTES_PER_SERVER_MAX}", spec.routes.len()),
+            "Specify fewer routes: --route NAME",
         );
     }
     if spec.routes.len() > ROUTES_PER_SERVER_AT_LEVEL_1_MAX {
         cluster.check_level(Level(2))?;
     }
     if spec.address.is_none() && !spec.routes.is_empty() {
-        return invalid(format!("{name} has a route and no address for it"), "Add --address HOST:PORT");
+        return invalid(format!("{name} is in a route but has no address"), "Add --address HOST:PORT");
     }
     check_probe(name, &spec.probe)
 }
@@ -263,40 +264,43 @@ fn check_probe(name: &Name, probe: &ProbeSpec) -> Result<(), Refusal> {
         let Some(text) = text else { continue };
         if text.is_empty() || text.len() > PROBE_TEXT_BYTES_MAX || text.chars().any(char::is_control) {
             return invalid(
-                format!("{flag} of {name} has {} bytes; it must be a line of 1 to {PROBE_TEXT_BYTES_MAX}", text.len()),
-                "Use a shorter text",
+                format!(
+                    "{flag} of {name} is {} bytes long; it must be a single line of 1 to {PROBE_TEXT_BYTES_MAX} bytes",
+                    text.len()
+                ),
+                "Use shorter text",
             );
         }
     }
     let is_http = matches!(protocol, Protocol::Http | Protocol::Https);
     if !is_http && (probe.path.is_some() || probe.status.is_some() || probe.text.is_some()) {
         return invalid(
-            format!("{name} is probed over {protocol}, which has no path, status or text"),
-            "Use --probe http or --probe https with these",
+            format!("{name} is probed over {protocol}, which does not support a path, status or text"),
+            "Use these options with --probe http or --probe https",
         );
     }
     if probe.path.as_ref().is_some_and(|path| !path.starts_with('/') || !path.is_ascii() || path.contains(' ')) {
         return invalid(
             format!("the path of {name} is not a valid HTTP path"),
-            "Begin the path with /, for example --path /health",
+            "Start the path with /, for example --path /health",
         );
     }
     if probe.status.is_some_and(|status| !(100..=599).contains(&status)) {
         return invalid(
             format!("the expected status of {name} is not an HTTP status"),
-            "Choose from 100 to 599, for example --status 200",
+            "Use a status from 100 to 599, for example --status 200",
         );
     }
     if probe.alpn.is_some() && !matches!(protocol, Protocol::Tls | Protocol::Quic) {
         return invalid(
-            format!("{name} is probed over {protocol}, which has an application protocol of its own"),
+            format!("{name} is probed over {protocol}, which does not support a custom application protocol"),
             "Use --alpn with tls or quic",
         );
     }
     let is_named = matches!(protocol, Protocol::Tls | Protocol::Quic | Protocol::Http | Protocol::Https);
     if probe.name.is_some() && !is_named {
         return invalid(
-            format!("{name} is probed over {protocol}, which checks no name"),
+            format!("{name} is probed over {protocol}, which does not verify a host name"),
             "Use --name with tls, quic, http or https",
         );
     }
@@ -326,7 +330,7 @@ pub(super) fn check(records: &HealthRecords, cluster: &dyn ClusterInfo) -> Resul
 fn unknown(name: &Name) -> Refusal {
     Refusal::new(
         code::SERVER_UNKNOWN,
-        format!("there is no server {name}"),
-        "See all servers: postroad health server list",
+        format!("server {name} does not exist"),
+        "List the servers: postroad health server list",
     )
 }

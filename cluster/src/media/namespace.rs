@@ -21,7 +21,7 @@ pub struct NamespaceError;
 
 impl fmt::Display for NamespaceError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "a namespace is up to {FIELDS_MAX} fields with / between them, as live/final; write % as %25")
+        write!(f, "a namespace has up to {FIELDS_MAX} fields separated by /, such as live/final; write % as %25")
     }
 }
 

@@ -103,7 +103,7 @@ impl MediaRecords {
         let published = self.history.iter().find(|published| published.version == version);
         published.and_then(|published| self.with_table(published)).ok_or_else(|| {
             let message = format!("{version} is not a version of the media table, or is no longer kept");
-            Refusal::new(code::MEDIA_VERSION_UNKNOWN, message, "See the versions that are kept: postroad media history")
+            Refusal::new(code::MEDIA_VERSION_UNKNOWN, message, "List the available versions: postroad media history")
         })
     }
 
@@ -205,21 +205,21 @@ fn check_reason(reason: &str) -> Result<(), Refusal> {
     if !reason.trim().is_empty() && reason.len() <= REASON_BYTES_MAX && printable(reason) == reason {
         return Ok(());
     }
-    let message = format!("the reason must be a line of 1 to {REASON_BYTES_MAX} bytes");
-    Err(Refusal::new(code::TEXT_INVALID, message, "Say in a few words why the table changes"))
+    let message = format!("the reason must be a single line of 1 to {REASON_BYTES_MAX} bytes");
+    Err(Refusal::new(code::TEXT_INVALID, message, "Briefly describe why the table is changing"))
 }
 
 fn check_table(table: &Table, cluster: &dyn ClusterInfo) -> Result<(), Refusal> {
     if let Some(error) = table.errors().first() {
-        let hint = "See every error with its line: postroad balancer check FILE";
-        return Err(Refusal::new(code::BALANCER_INVALID, format!("the media table is wrong: {error}"), hint));
+        let hint = "List all errors with their line numbers: postroad balancer check FILE";
+        return Err(Refusal::new(code::BALANCER_INVALID, format!("the media table is invalid: {error}"), hint));
     }
     let nodes = balancer_nodes(table, cluster);
     let Some(unknown) = table.balancers.iter().find(|name| !nodes.values().any(|node| node == *name)) else {
         return Ok(());
     };
     let message = format!("the table's balancer {unknown} is not a node of the cluster");
-    Err(Refusal::new(code::NODE_UNKNOWN, message, "See all nodes: postroad node list"))
+    Err(Refusal::new(code::NODE_UNKNOWN, message, "List the nodes: postroad node list"))
 }
 
 /// Describes the changes in human-readable form.

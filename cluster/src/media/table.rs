@@ -105,7 +105,7 @@ impl RelaySpec {
         let errors = [
             ("address", address(&self.address)),
             ("public_address", self.public_address.as_ref().and_then(address)),
-            ("server_name", name.map(|_| "must be a name, as relay.example.org".to_owned())),
+            ("server_name", name.map(|_| "must be a host name, such as relay.example.org".to_owned())),
             ("fingerprint", fingerprint.map(|_| "must be the certificate's SHA-256: 64 hexadecimal digits".to_owned())),
         ];
         errors.into_iter().filter_map(|(key, message)| Some((key, message?)))
@@ -199,7 +199,8 @@ impl Table {
         let mut errors = Vec::new();
         let mut addresses = BTreeMap::new();
         for (name, relay) in &self.relays {
-            let twin = addresses.insert(&relay.address, name).map(|twin| ("address", format!("is that of {twin} too")));
+            let twin =
+                addresses.insert(&relay.address, name).map(|twin| ("address", format!("is already used by {twin}")));
             let found = relay.errors().chain(twin);
             errors.extend(found.map(|(key, message)| TableError::new(&["relays", name.as_str(), key], message)));
         }

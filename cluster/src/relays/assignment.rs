@@ -87,13 +87,13 @@ impl RelayExclusion {
     #[must_use]
     pub const fn describe(self) -> &'static str {
         match self {
-            Self::Refuses => "its relay has refused lately",
+            Self::Refuses => "its relay recently rejected connections",
             Self::Unreachable => "most nodes cannot reach its relay",
             Self::Pending => "its relay is not ready yet",
-            Self::Drains => "its relay drains",
+            Self::Drains => "its relay is draining",
             Self::Stale => "its relay is stale for the link",
             Self::NoSession => "there is no session with its relay",
-            Self::NoRelay => "no relay carries it",
+            Self::NoRelay => "no relay is available for it",
         }
     }
 }
@@ -231,11 +231,11 @@ pub enum CircuitChoiceReason {
 impl fmt::Display for CircuitChoiceReason {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Only => f.write_str("the only circuit over a relay that takes new connections"),
-            Self::Fewest { of } => write!(f, "the fewest flows of {of} circuits over near relays"),
-            Self::Turn { of } => write!(f, "its turn for short flows among {of} circuits over near relays"),
+            Self::Only => f.write_str("the only circuit whose relay accepts new connections"),
+            Self::Fewest { of } => write!(f, "the least loaded of {of} circuits over nearby relays"),
+            Self::Turn { of } => write!(f, "round-robin for short flows among {of} circuits over nearby relays"),
             Self::LastResort(exclusion) => {
-                write!(f, "no circuit is over a relay that takes new connections: {}", exclusion.describe())
+                write!(f, "no circuit has a relay that accepts new connections: {}", exclusion.describe())
             }
         }
     }

@@ -146,12 +146,12 @@ impl GrantRefusal {
 impl fmt::Display for GrantRefusal {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Cluster => f.write_str("the grant does not match policy: it is another cluster's"),
+            Self::Cluster => f.write_str("the grant does not match policy: it belongs to another cluster"),
             Self::Link { granted } => write!(f, "the grant does not match policy: it is for {granted}"),
             Self::Generation { granted } => {
                 write!(f, "the grant does not match policy: it is for generation {granted} of the route")
             }
-            Self::Holder { granted } => write!(f, "the grant does not match policy: it was given to {granted}"),
+            Self::Holder { granted } => write!(f, "the grant does not match policy: it was issued to {granted}"),
             Self::Target { granted } => write!(f, "the grant does not match policy: its target is {granted}"),
             Self::Right { granted: Right::Open } => {
                 f.write_str("the grant does not match policy: it allows opening tunnels, not registering")
@@ -171,9 +171,12 @@ impl From<GrantRefusal> for Refusal {
     fn from(refusal: GrantRefusal) -> Self {
         let hint = match refusal {
             GrantRefusal::Early | GrantRefusal::Expired => {
-                "Check the clocks and whether the node reaches a control node: postroad status"
+                "Check the clocks, and that the node can reach a control node: postroad status"
             }
-            _ => "The link was changed or deleted, or the node's snapshot is old: postroad explain NAME",
+            _ => {
+                "The link was changed or deleted, or the node's snapshot is outdated. For details: postroad explain \
+                 NAME"
+            }
         };
         Self::new(refusal.code(), refusal.to_string(), hint)
     }

@@ -228,7 +228,7 @@ impl Peer {
 
     fn connected(&mut self, circuit: CircuitId, connection: u64, effects: &mut Vec<Effect>) {
         let Some(known) = self.circuits.get_mut(&circuit) else {
-            effects.push(Effect::CircuitRemove { circuit, reason: "not needed any more".to_owned() });
+            effects.push(Effect::CircuitRemove { circuit, reason: "no longer needed".to_owned() });
             return;
         };
         known.dialling = false;
@@ -329,7 +329,7 @@ impl Peer {
     fn forsaken(&mut self, circuit: CircuitId, effects: &mut Vec<Effect>) {
         let known = if self.is_dialer() { None } else { self.circuits.get(&circuit) };
         if known.is_some_and(|known| known.connection.is_none() && known.added().next().is_none()) {
-            self.remove(circuit, "the peer gave it up", effects);
+            self.remove(circuit, "the peer abandoned it", effects);
         }
     }
 
@@ -364,7 +364,7 @@ impl Peer {
             }
             Timer::Stranded(circuit) => {
                 if known(circuit).is_some_and(|known| known.stranded) {
-                    self.closed(turn, circuit, "no relay carried it for as long as flows wait", effects);
+                    self.closed(turn, circuit, "no relay was available within flow_wait_seconds", effects);
                 }
             }
             Timer::Surplus(circuit) if self.is_dialer() => self.retire(circuit, effects),
@@ -425,7 +425,7 @@ impl Behavior for Peer {
             }
             Event::CloseAgreed { circuit } => {
                 if self.circuits.get(&circuit).is_some_and(|known| known.closing) {
-                    self.remove(circuit, "it was empty and no relay needed it", effects);
+                    self.remove(circuit, "it was idle and no relay needed it", effects);
                     self.open_if_none(turn, effects);
                 }
             }

@@ -297,8 +297,11 @@ impl Relay {
             NodeRequest::Goodbye { session } => self.goodbye(turn, asker, session, effects),
             NodeRequest::Hello { .. } => self.attempt(turn, asker, request, grant, effects),
             _ if connection.session.is_none() => {
-                let refusal =
-                    Refusal::new(code::SESSION_NOT_GREETED, "the session has no hello yet", "Say hello first");
+                let refusal = Refusal::new(
+                    code::SESSION_NOT_GREETED,
+                    "the session has not been opened yet",
+                    "Send a hello message first",
+                );
                 self.reply(asker.reply, NodeResponse::Refused(refusal), effects);
             }
             NodeRequest::Unregister { link, generation } => self.unregister(asker, node, link, generation, effects),
@@ -306,7 +309,7 @@ impl Relay {
                 self.channel_open(turn, asker, ChannelKey::new(node, peer, circuit), peer, draws, effects);
             }
             NodeRequest::ChannelClose { circuit, peer } => {
-                let reason = format!("{node} has closed it");
+                let reason = format!("{node} closed it");
                 self.channel_close(ChannelKey::new(node, peer, circuit), Some(node), &reason, effects);
                 self.reply(asker.reply, NodeResponse::Done, effects);
             }
@@ -330,10 +333,12 @@ impl Relay {
                 self.reply(asker.reply, NodeResponse::Done, effects);
             }
             NodeRequest::AdmitBatch { ref tunnels, .. } if !(1..=ADMISSION_BATCH_MAX).contains(&tunnels.len()) => {
-                let found =
-                    format!("{} tunnels were requested at once; 1 to {ADMISSION_BATCH_MAX} are allowed", tunnels.len());
+                let found = format!(
+                    "{} tunnels were requested in one batch; 1 to {ADMISSION_BATCH_MAX} are allowed",
+                    tunnels.len()
+                );
                 let refusal =
-                    Refusal::new(code::TOO_MANY, found, "Update the node: it requests batches of another size");
+                    Refusal::new(code::TOO_MANY, found, "Update the node, because it uses a different batch size");
                 self.reply(asker.reply, NodeResponse::Refused(refusal), effects);
             }
             NodeRequest::Register { .. } | NodeRequest::Admit { .. } | NodeRequest::AdmitBatch { .. } => {
@@ -349,9 +354,13 @@ impl Relay {
             Ok(RelayResponse::Done) => None,
             Ok(RelayResponse::Refused(refusal)) => {
                 let message = shortened(&refusal.to_string(), REASON_BYTES_MAX);
-                Some(Refusal::new(code::PEER_REFUSED, format!("the other node refused: {message}"), refusal.hint))
+                Some(Refusal::new(
+                    code::PEER_REFUSED,
+                    format!("the other node rejected the request: {message}"),
+                    refusal.hint,
+                ))
             }
-            Err(reason) => Some(absent(&format!("the other node did not answer: {reason}"))),
+            Err(reason) => Some(absent(&format!("the other node did not respond: {reason}"))),
         };
         if refusal.as_ref().is_none_or(|refusal| refusal.code == code::PEER_REFUSED) {
             self.record_activity(turn, connection);
@@ -403,7 +412,7 @@ impl Relay {
             || self.asks.len() >= RELAY_ASKS_MAX
             || self.waiting.len() >= RELAY_WAITING_MAX
         {
-            return Err(too_many(&format!("{owed} requests of this session and too many in all wait for an answer")));
+            return Err(too_many(&format!("too many requests are pending on this relay ({owed} from this session)")));
         }
         Ok(())
     }
@@ -424,13 +433,13 @@ fn pairs(policy: &RelayPolicy) -> BTreeSet<(NodeId, NodeId)> {
 }
 
 fn ended(found: &str) -> Refusal {
-    Refusal::new(code::SESSION_REPLACED, found, "The node connects again by itself")
+    Refusal::new(code::SESSION_REPLACED, found, "The node reconnects automatically")
 }
 
 fn absent(found: &str) -> Refusal {
-    Refusal::new(code::PEER_ABSENT, found, "Another relay may reach it: postroad status")
+    Refusal::new(code::PEER_ABSENT, found, "Another relay may be able to reach it. For details: postroad status")
 }
 
 fn too_many(found: &str) -> Refusal {
-    Refusal::new(code::TOO_MANY, found, "Try again in a moment, or another relay")
+    Refusal::new(code::TOO_MANY, found, "Try again shortly, or use another relay")
 }

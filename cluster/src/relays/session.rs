@@ -251,12 +251,12 @@ impl Session {
     fn leave(&mut self, effects: &mut Vec<Effect>) {
         match core::mem::replace(&mut self.phase, Phase::Stopped) {
             Phase::Up { connection } => {
-                let reason = "this node stops".to_owned();
+                let reason = "this node is stopping".to_owned();
                 effects.push(Effect::Goodbye { connection, session: self.generation });
                 effects.push(Effect::Down { reason });
             }
             Phase::Greeting { connection } => {
-                effects.push(Effect::Close { connection, reason: "this node stops".to_owned() });
+                effects.push(Effect::Close { connection, reason: "this node is stopping".to_owned() });
             }
             Phase::Idle | Phase::Dialling | Phase::Waiting | Phase::Stopped => {}
         }
@@ -323,7 +323,7 @@ impl Behavior for Session {
                     self.generation = self.generation.next();
                     effects.push(Effect::Hello { connection, session: self.generation });
                 } else {
-                    effects.push(Effect::Close { connection, reason: "not needed any more".to_owned() });
+                    effects.push(Effect::Close { connection, reason: "no longer needed".to_owned() });
                 }
             }
             Event::DialFailed { reason } => {
@@ -368,7 +368,7 @@ impl Behavior for Session {
             }
             Event::Silent { connection } => {
                 if self.connection() == Some(connection) {
-                    let reason = "its pings are not answered".to_owned();
+                    let reason = "the relay does not respond to pings".to_owned();
                     effects.push(Effect::Close { connection, reason: reason.clone() });
                     self.ended(turn, reason, effects);
                 }

@@ -137,7 +137,11 @@ impl Shortage {
         (is_refused && now.duration_since(self.measured) <= 2 * RESOURCES_INTERVAL).then(|| {
             // RP-62: the text is kept stable.
             let message = format!("the relay refuses new tunnels under load: it is short of {resource}");
-            Refusal::new(code::RELAY_OVERLOADED, message, "Give it more, or add a relay: postroad relay test")
+            Refusal::new(
+                code::RELAY_OVERLOADED,
+                message,
+                "Give the relay more resources, or add another relay. To measure capacity: postroad relay test",
+            )
         })
     }
 }

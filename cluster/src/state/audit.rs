@@ -51,10 +51,13 @@ impl ClusterState {
     }
 
     pub(super) fn note(&self, by: NodeId, who: &Name, what: &str, reason: &str) -> Result<Change, Refusal> {
-        for (text, name) in [(what, "what is done"), (reason, "the reason")] {
+        for (text, name) in [(what, "the action"), (reason, "the reason")] {
             if text.is_empty() || text.len() > REASON_BYTES_MAX || text.chars().any(char::is_control) {
-                let found = format!("{name} has {} bytes; it must be a line of 1 to {REASON_BYTES_MAX}", text.len());
-                return Err(Refusal::new(code::TEXT_INVALID, found, "Use a shorter text"));
+                let found = format!(
+                    "{name} is {} bytes long; it must be a single line of 1 to {REASON_BYTES_MAX} bytes",
+                    text.len()
+                );
+                return Err(Refusal::new(code::TEXT_INVALID, found, "Use shorter text"));
             }
         }
         let record = self.node(by)?;

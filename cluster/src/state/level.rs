@@ -12,13 +12,13 @@ use crate::{
 
 /// The hint that explains how to raise the level.
 const UPGRADE: &str =
-    "Upgrade the nodes that postroad node list shows at a lower level, then: postroad node raise-level";
+    "Upgrade the nodes that postroad node list shows at a lower level, then run: postroad node raise-level";
 
 pub(super) fn check_known(level: Level) -> Result<(), Refusal> {
     if (Level::FIRST..=Level::NEWEST).contains(&level) {
         return Ok(());
     }
-    let message = format!("this release reads the format levels up to {}, and not level {level}", Level::NEWEST);
+    let message = format!("this release supports format levels up to {}, but not level {level}", Level::NEWEST);
     Err(Refusal::new(code::LEVEL_UNSUPPORTED, message, format!("Upgrade every node to {}", level.releases())))
 }
 
@@ -27,7 +27,7 @@ impl ClusterState {
         if needed <= self.level {
             return Ok(());
         }
-        let message = format!("this needs format level {needed}, and the cluster is at level {}", self.level);
+        let message = format!("this requires format level {needed}, but the cluster is at level {}", self.level);
         Err(Refusal::new(code::LEVEL_TOO_LOW, message, UPGRADE))
     }
 
@@ -55,7 +55,10 @@ impl ClusterState {
         }
         check_known(level)?;
         if let Some((_, joined)) = self.nodes.iter().find(|(node, _)| **node > last_node) {
-            let message = format!("{} has just joined, and is not known to read format level {level}", joined.name);
+            let message = format!(
+                "{} has just joined and has not confirmed yet that it supports format level {level}",
+                joined.name
+            );
             return Err(Refusal::new(code::LEVEL_TOO_LOW, message, UPGRADE));
         }
         if self.level < Level(5) && level >= Level(5) {

@@ -62,7 +62,7 @@ impl ClusterState {
             }
             return Err(Refusal::new(
                 code::NAME_TAKEN,
-                format!("there is a link {name} already"),
+                format!("link {name} already exists"),
                 format!("Choose another name, or see the existing link: postroad link show {name}"),
             ));
         }
@@ -70,8 +70,8 @@ impl ClusterState {
         if spec.consumers.is_empty() {
             return Err(Refusal::new(
                 code::LINK_INVALID,
-                "the link has no consumer, so nobody could use it",
-                "Name at least one: postroad link add NAME --from NODE=127.0.0.1:5432 --to NODE=HOST:PORT",
+                "a link needs at least one consumer",
+                "Specify a consumer: postroad link add NAME --from NODE=127.0.0.1:5432 --to NODE=HOST:PORT",
             ));
         }
         self.check_room(None, &spec)?;
@@ -92,9 +92,13 @@ impl ClusterState {
 
     /// Rejects a `spec` that exceeds a limit. `link` is the link being changed, or `None` for a new link.
     fn check_room(&self, link: Option<LinkId>, spec: &LinkSpec) -> Result<(), Refusal> {
-        let remove_hint = "Remove what is not needed: postroad link list, postroad link remove";
+        let remove_hint = "Remove unused links: postroad link list, postroad link remove";
         if link.is_none() && self.links.len() >= LINKS_MAX {
-            return Err(Refusal::new(code::TOO_MANY, format!("a cluster has at most {LINKS_MAX} links"), remove_hint));
+            return Err(Refusal::new(
+                code::TOO_MANY,
+                format!("the cluster has reached its limit of {LINKS_MAX} links"),
+                remove_hint,
+            ));
         }
 
         // A link may be over this limit already, because releases of level 1 apply the same log without it. Such a link
@@ -104,8 +108,8 @@ impl ClusterState {
         if self.level > Level::FIRST && after > CONSUMERS_PER_LINK_MAX && after > before {
             return Err(Refusal::new(
                 code::TOO_MANY,
-                format!("a link has at most {CONSUMERS_PER_LINK_MAX} consumers, and this one would have {after}"),
-                "Give the others a second link, with another target node",
+                format!("a link can have at most {CONSUMERS_PER_LINK_MAX} consumers, but this link would have {after}"),
+                "Create a second link for the other consumers, with a different target node",
             ));
         }
 
@@ -114,7 +118,9 @@ impl ClusterState {
         if all > LINK_CONSUMERS_MAX {
             return Err(Refusal::new(
                 code::TOO_MANY,
-                format!("all links together have at most {LINK_CONSUMERS_MAX} consumers, and these would be {all}"),
+                format!(
+                    "all links combined can have at most {LINK_CONSUMERS_MAX} consumers, but they would have {all}"
+                ),
                 remove_hint,
             ));
         }
@@ -131,9 +137,9 @@ impl ClusterState {
         if spec.is_circular() {
             return Err(Refusal::new(
                 code::LINK_INVALID,
-                format!("{} is both consumer and target, but a circuit joins two nodes", target.name),
-                "Leave it out as a consumer (link set takes --no-from): on the target's own host, connect to the target \
-                 address directly",
+                format!("{} cannot be both a consumer and the target of a link", target.name),
+                "Remove it from the consumers (use --no-from with link set). On the target's own host, connect to the \
+                 target address directly",
             ));
         }
         Ok(())
@@ -145,8 +151,8 @@ impl ClusterState {
         self.node_with(consumer, Role::Node)?;
         if let Some(addresses) = HttpAddresses::new(listen) {
             if addresses.have_backends() {
-                let found = "a link has only its target, so its addresses name no service or port";
-                return Err(Refusal::new(code::ADDRESS_INVALID, found, "Leave #service and #port out"));
+                let found = "a link has a single target, so its addresses cannot select a service or port";
+                return Err(Refusal::new(code::ADDRESS_INVALID, found, "Omit #service and #port"));
             }
             // Only other links conflict. A workload may have the same HTTP address, and then gets its requests.
             let taken = self.link_listeners(consumer, link);
@@ -216,7 +222,7 @@ impl ClusterState {
         if spec.consumers.is_empty() {
             return Err(Refusal::new(
                 code::LINK_INVALID,
-                format!("link {name} would have no consumer left, so nobody could use it"),
+                format!("link {name} would have no consumers left"),
                 format!(
                     "Add another consumer with --from in the same command, or remove the link: postroad link \
                      remove {name}"
@@ -299,7 +305,7 @@ impl ClusterState {
         let commands: Vec<String> = shown.iter().map(|link| command_to_leave(link, node, name)).collect();
         Err(Refusal::new(
             code::NODE_HAS_LINKS,
-            format!("{name} consumes or serves the links {}{more}", names.join(", ")),
+            format!("{name} is a consumer or the target of these links: {}{more}", names.join(", ")),
             format!("Remove the node from these links first: {}", commands.join("; ")),
         ))
     }
@@ -370,11 +376,11 @@ fn check_spread(spread: u8) -> Result<(), Refusal> {
     }
     Err(Refusal::new(
         code::SETTING_OUT_OF_BOUNDS,
-        format!("the spread is {spread}, but must be from 1 to {SPREAD_MAX}: each relay needs a circuit of its own"),
+        format!("the spread is {spread}, but must be from 1 to {SPREAD_MAX}, because each relay needs its own circuit"),
         "Most links need no more than 2: postroad link set NAME --spread 2",
     ))
 }
 
 fn unknown(link: LinkId) -> Refusal {
-    Refusal::new(code::LINK_UNKNOWN, format!("there is no {link}"), "See all links: postroad link list")
+    Refusal::new(code::LINK_UNKNOWN, format!("{link} does not exist"), "List the links: postroad link list")
 }

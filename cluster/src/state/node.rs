@@ -18,8 +18,8 @@ use crate::{
 };
 
 /// The hint for an attempt to remove or replace the only control node.
-pub const PROMOTE_ANOTHER: &str = "Promote another first, on its host: postroad control promote NAME --authority FILE; \
-                                   to add one: postroad node add root@HOST";
+pub const PROMOTE_ANOTHER: &str = "First promote another control node, on its own host: postroad control promote NAME \
+    --authority FILE; to add one: postroad node add root@HOST";
 
 const NOT_REACHED_YET: &str = "no node has reached its address yet";
 
@@ -83,13 +83,15 @@ impl ClusterState {
     }
 
     /// Checks that a new node conflicts with no existing one.
+    ///
+    /// A restore stores the messages of these checks in its findings, so they must be the same in every release.
     pub(super) fn check_new_node(&self, enrolment: &Enrolment, roles: &BTreeSet<Role>) -> Result<(), Refusal> {
         let controls = self.nodes.values().filter(|record| record.roles.contains(&Role::Control)).count();
         if self.nodes.len() >= CLUSTER_NODES_MAX || (roles.contains(&Role::Control) && controls >= CONTROLS_MAX) {
             return Err(Refusal::new(
                 code::TOO_MANY,
                 format!("a cluster has at most {CLUSTER_NODES_MAX} nodes, {CONTROLS_MAX} of them control nodes"),
-                "Remove those that are gone for good: postroad node remove NAME",
+                "Remove nodes that no longer exist: postroad node remove NAME",
             ));
         }
         self.check_name(&enrolment.name)?;
@@ -103,8 +105,8 @@ impl ClusterState {
                 code::KEY_TAKEN,
                 format!("{} has joined with this key already", record.name),
                 format!(
-                    "Two hosts must not share a data directory: join from an empty one, or remove that node if it is \
-                     gone for good: postroad node remove {}",
+                    "Two hosts must not share a data directory. Join with an empty data directory, or remove that node \
+                     if it no longer exists: postroad node remove {}",
                     record.name
                 ),
             ));
@@ -119,8 +121,8 @@ impl ClusterState {
             code::NAME_TAKEN,
             format!("{node} has the name {name} already"),
             format!(
-                "Choose another name with --name, or remove that node if it is gone for good: postroad node \
-                 remove {name}; if this host is that node, reinstalled: postroad node re-enroll {name}"
+                "Choose another name with --name. If that node no longer exists, remove it: postroad node remove \
+                 {name}. If this host is a reinstall of that node: postroad node re-enroll {name}"
             ),
         ))
     }
@@ -154,8 +156,8 @@ impl ClusterState {
                     code::ADDRESS_TAKEN,
                     format!("{} ({other}) advertises {advertised} already", record.name),
                     format!(
-                        "Give every node an address of its own, or remove the other: postroad node remove {0}; if this \
-                         host is that node, reinstalled: postroad node re-enroll {0}",
+                        "Give each node its own address, or remove the other node: postroad node remove {0}. If this \
+                         host is a reinstall of that node: postroad node re-enroll {0}",
                         record.name
                     ),
                 ));
@@ -166,9 +168,9 @@ impl ClusterState {
                     code::RELAY_EXISTS,
                     format!("this host has the relay {} already, and a host has one relay", record.name),
                     format!(
-                        "If that relay is gone, remove it first: postroad node remove {0}; to keep its place: postroad \
-                         relay re-enroll {0}; if these are two hosts behind one address, name both in their \
-                         configuration: [domain] host",
+                        "If that relay no longer exists, remove it first: postroad node remove {0}. To replace it with \
+                         this host: postroad relay re-enroll {0}. If these are two hosts behind one address, set \
+                         [domain] host in the configuration of both",
                         record.name
                     ),
                 ));
@@ -247,8 +249,8 @@ impl ClusterState {
         if self.issuers.iter().any(|(other, record)| *other != node && record.snapshot_key == issuer.snapshot_key) {
             return Err(Refusal::new(
                 code::KEY_TAKEN,
-                format!("the snapshot key for {name} is another control node's"),
-                "Every control node makes its own keys: join from an empty data directory",
+                format!("the snapshot key for {name} belongs to another control node"),
+                "Each control node must generate its own keys. Join with an empty data directory",
             ));
         }
         self.node_mut(node)?.awaits_promotion = false;
@@ -270,7 +272,10 @@ impl ClusterState {
         if reason.len() > REASON_BYTES_MAX || reason.chars().any(char::is_control) {
             return Err(Refusal::new(
                 code::TEXT_INVALID,
-                format!("the reason has {} bytes; it must be one line of at most {REASON_BYTES_MAX}", reason.len()),
+                format!(
+                    "the reason is {} bytes long; it must be a single line of at most {REASON_BYTES_MAX} bytes",
+                    reason.len()
+                ),
                 "Shorten it",
             ));
         }
@@ -358,8 +363,8 @@ fn check_issuer(issuer: &IssuerRecord) -> Result<(), Refusal> {
     }
     Err(Refusal::new(
         code::CERTIFICATE_INVALID,
-        format!("the signature over the snapshot key has {} bytes", issuer.snapshot_key_signature.len()),
-        "Have the authority sign again: postroad control promote NAME --authority FILE",
+        format!("the snapshot key's signature has an invalid length of {} bytes", issuer.snapshot_key_signature.len()),
+        "Sign the key again: postroad control promote NAME --authority FILE",
     ))
 }
 
@@ -369,8 +374,8 @@ fn check_certificate(what: &str, der: &[u8]) -> Result<(), Refusal> {
     }
     Err(Refusal::new(
         code::CERTIFICATE_INVALID,
-        format!("{what} has {} bytes; it must have 1 to {CERTIFICATE_BYTES_MAX}", der.len()),
-        "Make it again: postroad init, or postroad control promote NAME --authority FILE",
+        format!("{what} is {} bytes long; it must be 1 to {CERTIFICATE_BYTES_MAX} bytes", der.len()),
+        "Create it again: postroad init, or postroad control promote NAME --authority FILE",
     ))
 }
 

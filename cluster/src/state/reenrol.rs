@@ -28,16 +28,16 @@ impl ClusterState {
             return Ok(());
         }
         if self.issuers.len() == 1 {
-            let message = format!("{name} is the only control node, so no other could take it in again");
+            let message = format!("{name} is the only control node, so there is no other control node to re-enroll it");
             return Err(Refusal::new(code::REENROLL_CONTROL, message, PROMOTE_ANOTHER));
         }
         if self.level < Level(3) {
             return Err(Refusal::new(
                 code::REENROLL_CONTROL,
-                format!("{name} is a control node, which can be re-enrolled only from format level 3 on"),
+                format!("{name} is a control node, and re-enrolling a control node requires format level 3 or higher"),
                 format!(
-                    "If its host is lost, remove it with all that depends on it, and invite it again: postroad node \
-                     remove {name} --force"
+                    "If its host is lost, remove the node and everything that depends on it, then add it again: \
+                     postroad node remove {name} --force"
                 ),
             ));
         }
@@ -136,8 +136,8 @@ impl ClusterState {
         if name != enrolment.name {
             return Err(Refusal::new(
                 code::TOKEN_OTHER_NAME,
-                format!("this token re-enrols {name}, and {} cannot use it", enrolment.name),
-                format!("Create one for this node: postroad node re-enroll {}", enrolment.name),
+                format!("this token re-enrolls {name} and cannot be used by {}", enrolment.name),
+                format!("Create a token for this node: postroad node re-enroll {}", enrolment.name),
             ));
         }
         self.check_key_free(&public)?;

@@ -112,7 +112,7 @@ impl ClusterState {
         let record = self.node_with(relay, Role::Relay)?;
         let name = &record.name;
         let Some(after) = self.removable_after(relay, heard, now) else {
-            let message = format!("{name} is a control node, and its relay cannot be removed without it");
+            let message = format!("{name} is a control node, so its relay cannot be removed separately");
             let hint = format!("To remove the control node: postroad control remove {name}");
             return Err(Refusal::new(code::RELAY_LOCAL, message, hint));
         };
@@ -120,16 +120,19 @@ impl ClusterState {
             let present: BTreeSet<NodeId> = reports.keys().copied().collect_set();
             let phase = record.drain.map(|drain| drain::progress(&drain, relay, reports, &present, now).phase);
             if phase != Some(Phase::Over) {
-                let message = format!("{name} is in service, or its drain has not finished");
+                let message = format!("{name} is still in service or has not finished draining");
                 let hint = format!("Move its connections first: postroad relay drain {name}");
                 return Err(Refusal::new(code::RELAY_NOT_DRAINED, message, hint));
             }
         } else if now < after {
             return Err(Refusal::new(
                 code::RELAY_OFFLINE_REMOVAL_UNSAFE,
-                format!("{name} is offline, and may admit connections by its last policy until {}", utc(after)),
                 format!(
-                    "Wait until then, or start the relay and drain it. If its host is destroyed or stolen, revoke it \
+                    "{name} is offline and may still accept connections under its last policy until {}",
+                    utc(after)
+                ),
+                format!(
+                    "Wait until then, or start the relay and drain it. If its host was destroyed or stolen, revoke it \
                      now: postroad node remove {name}"
                 ),
             ));
@@ -166,11 +169,12 @@ impl ClusterState {
         Err(Refusal::new(
             code::RELAY_LAST_PATH,
             format!(
-                "without {}, no ready relay would reach these endpoints: {}",
+                "without {}, no ready relay could reach these endpoints: {}",
                 self.node(relay)?.name,
                 some(orphans)
             ),
-            "Resume or add a relay that both ends reach, or remove those links. See who reaches which: postroad relay test",
+            "Resume or add a relay that both ends can reach, or remove those links. To check reachability: postroad \
+             relay test",
         ))
     }
 }

@@ -138,7 +138,8 @@ impl ClusterState {
 fn take_a_lost_place(lost: &BTreeMap<NodeId, NodeRecord>) -> String {
     let names: Vec<String> = lost.values().map(|record| format!("--name {}", record.name)).collect();
     format!(
-        "Restore on a host that is no node yet, with a new name or in the place of a lost control node: {}",
+        "Restore on a host that is not a node yet, either with a new name or as the replacement for a lost control \
+         node: {}",
         names.join(" or ")
     )
 }

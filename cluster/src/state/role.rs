@@ -30,16 +30,21 @@ impl ClusterState {
         self.require_level(Level(3))?;
         let known = self.node(node)?;
         if role == Role::Operator || known.roles.contains(&Role::Operator) {
-            let message = "an operator's certificate belongs to a person, so no node gains or loses that role";
-            return Err(Refusal::new(code::ROLES_INVALID, message, "Choose node, relay or control, for a node"));
+            let message =
+                "the operator role belongs to a person's certificate and cannot be added to or removed from a node";
+            return Err(Refusal::new(code::ROLES_INVALID, message, "Choose node, relay or control"));
         }
         let controls =
             self.nodes.iter().filter(|(other, record)| **other != node && record.roles.contains(&Role::Control));
         if role != Role::Control {
             self.check_not_last(node)?;
         } else if controls.count() >= CONTROLS_MAX {
-            let message = format!("a cluster has at most {CONTROLS_MAX} control nodes");
-            return Err(Refusal::new(code::TOO_MANY, message, "Make one a relay first: postroad node role NAME relay"));
+            let message = format!("the cluster has reached its limit of {CONTROLS_MAX} control nodes");
+            return Err(Refusal::new(
+                code::TOO_MANY,
+                message,
+                "Demote a control node to a relay first: postroad node role NAME relay",
+            ));
         }
         let roles = implied_roles(&collect::set([role]));
         self.check_place(Some(node), &roles, advertised.or(known.advertised.as_deref()), &known.domain)?;
@@ -68,7 +73,8 @@ impl ClusterState {
             return Ok(());
         }
         let message = format!(
-            "{name} votes on the lease of {}, which needs {VOTERS_MIN} relays, and {left} would be left in service",
+            "{name} votes on the lease of {}, which requires {VOTERS_MIN} relays, but only {left} would remain in \
+             service",
             some(leases)
         );
         let hint = "Make another node a relay first: postroad node role NAME relay --advertise HOST:9443";
@@ -91,7 +97,7 @@ impl ClusterState {
         let leases = self.leases_of(node);
         if role == Role::Node && !leases.is_empty() {
             let message = format!("{name} still votes on the lease of {}", some(leases));
-            let hint = format!("Have other relays take its place first: postroad relay drain {name}");
+            let hint = format!("First drain it, so that other relays take over its votes: postroad relay drain {name}");
             return Err(Refusal::new(code::RELAY_NOT_DRAINED, message, hint));
         }
         let is_demoted = role != Role::Control && self.level >= former_control::LEVEL && self.counts_as_control(node);

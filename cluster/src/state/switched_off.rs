@@ -26,7 +26,7 @@ impl ClusterState {
         if self.issuers.keys().all(|issuer| nodes.contains(issuer)) {
             return Err(Refusal::new(
                 code::LAST_CONTROL,
-                "no control node that can certify and sign would be left",
+                "this would leave no control node that can certify and sign",
                 "If all of them are lost, restore a backup: postroad recover CLUSTER --off NODE=TARGET --backups FILE",
             ));
         }

@@ -243,7 +243,7 @@ fn a_token_that_was_made_for_a_name_admits_no_other() {
     fleet.done(create_for(9, "web-2"));
     let refused = fleet.apply(FIRST, enrol(9, enrolment("web-3", 9, None)));
     let refusal = refused.refusal().unwrap();
-    assert_eq!((refusal.code, refusal.message.contains("made for web-2")), (code::TOKEN_OTHER_NAME, true));
+    assert_eq!((refusal.code, refusal.message.contains("created for web-2")), (code::TOKEN_OTHER_NAME, true));
     assert!(refusal.hint.ends_with("postroad token create --role node --name web-3"), "{refusal}");
     fleet.done(enrol(9, enrolment("web-2", 9, None)));
     fleet.done(enrol(9, enrolment("web-2", 9, None)));

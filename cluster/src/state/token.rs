@@ -56,15 +56,15 @@ impl ClusterState {
         match self.tokens.get(&token) {
             Some(known) if *known == record => return Ok(Change::None(None)),
             Some(_) => {
-                return Err(Refusal::new(code::TOKEN_EXISTS, format!("there is a {token} already"), MAKE_ANOTHER));
+                return Err(Refusal::new(code::TOKEN_EXISTS, format!("{token} already exists"), MAKE_ANOTHER));
             }
             None => {}
         }
         if self.tokens.values().filter(|known| known.is_open(now)).count() >= TOKENS_OPEN_MAX {
             return Err(Refusal::new(
                 code::TOO_MANY,
-                format!("a cluster has at most {TOKENS_OPEN_MAX} unused tokens"),
-                "Revoke what is not needed: postroad token list, postroad token revoke TOKEN",
+                format!("the cluster has reached its limit of {TOKENS_OPEN_MAX} unused tokens"),
+                "Revoke tokens that you no longer need: postroad token list, postroad token revoke TOKEN",
             ));
         }
         let whose = match &record.holder {
@@ -95,7 +95,7 @@ impl ClusterState {
     }
 
     pub(super) fn token_revoke(&mut self, now: WallTime, token: TokenId) -> Result<Change, Refusal> {
-        let record = self.token(token, "See them all: postroad token list")?;
+        let record = self.token(token, "List the tokens: postroad token list")?;
         if let Some(used) = record.holder.used() {
             let hint = match self.nodes.get(&used.node) {
                 Some(node) => format!("Remove the node instead: postroad node remove {}", node.name),
@@ -141,9 +141,9 @@ impl ClusterState {
         {
             return Err(Refusal::new(
                 code::TOKEN_OTHER_NAME,
-                format!("this token was made for {name}, and {} cannot join with it", enrolment.name),
+                format!("this token was created for {name} and cannot be used by {}", enrolment.name),
                 format!(
-                    "Join as --name {name}, or create a new token: {} --name {}",
+                    "Join with --name {name}, or create a new token: {} --name {}",
                     record.create_again(),
                     enrolment.name
                 ),
@@ -169,7 +169,9 @@ impl ClusterState {
         let is_for_node =
             |token: &TokenRecord| matches!(token.holder, TokenHolder::Again { node: other, .. } if other == node);
         if self.tokens.values().any(|other| is_for_node(other) && other.is_open(now)) {
-            return format!("Use the newer command for {name}, or replace that too: postroad node re-enroll {name}");
+            return format!(
+                "Use the newer command for {name}, or create a new command: postroad node re-enroll {name}"
+            );
         }
         format!("Create a new command: postroad node re-enroll {name}")
     }
@@ -193,14 +195,14 @@ impl ClusterState {
         let ago = ago(now, used.at);
         match self.nodes.get(&used.node) {
             Some(node) => format!("this token was used {ago} by host {}", node.name),
-            None => format!("this token was used {ago} by {}, which was removed since", used.node),
+            None => format!("this token was used {ago} by {}, which has since been removed", used.node),
         }
     }
 
     fn token(&self, token: TokenId, hint: &str) -> Result<&TokenRecord, Refusal> {
         self.tokens
             .get(&token)
-            .ok_or_else(|| Refusal::new(code::TOKEN_UNKNOWN, format!("this cluster knows no {token}"), hint))
+            .ok_or_else(|| Refusal::new(code::TOKEN_UNKNOWN, format!("{token} is unknown to this cluster"), hint))
     }
 }
 
@@ -209,8 +211,11 @@ fn check_roles(record: &TokenRecord) -> Result<(), Refusal> {
     if record.roles.is_empty() || (operator && record.roles.len() > 1) {
         return Err(Refusal::new(
             code::ROLES_INVALID,
-            format!("a token for {} has no valid combination of roles", node::describe_roles(&record.roles)),
-            "Choose from control, relay and node, or operator alone: postroad token create --role node",
+            format!(
+                "cannot create a token for {}: this combination of roles is invalid",
+                node::describe_roles(&record.roles)
+            ),
+            "Choose any of control, relay and node, or only operator: postroad token create --role node",
         ));
     }
     Ok(())
@@ -219,7 +224,11 @@ fn check_roles(record: &TokenRecord) -> Result<(), Refusal> {
 fn check_lifetime(now: WallTime, expires: WallTime) -> Result<(), Refusal> {
     let hint = "Choose at most 7 days: postroad token create --role node --valid-for 1h";
     if expires <= now {
-        return Err(Refusal::new(code::TOKEN_LIFETIME, format!("the token's end was {}", ago(now, expires)), hint));
+        return Err(Refusal::new(
+            code::TOKEN_LIFETIME,
+            format!("the token would have expired {}", ago(now, expires)),
+            hint,
+        ));
     }
     if expires.since(now) > TOKEN_LIFETIME_MAX {
         let message = format!("the token would be valid for {}", describe_duration(expires.since(now)));

@@ -134,16 +134,17 @@ impl<'a> Latest<'a> {
         // Nodes distinguish releases only by version. The changed nodes would therefore count as updated, and as proof
         // that the new binary works.
         if *version == target.version && is_other_build {
-            let found =
-                format!("the last update has installed another program that calls itself {version} on {changed}");
+            let found = format!(
+                "the last update installed a different binary that also reports version {version} on {changed}"
+            );
             let restore = if self.can_restore { "; or undo that update first: postroad update restore" } else { "" };
-            let hint = format!("Give the new program a version of its own{restore}");
+            let hint = format!("Give the new binary its own version number{restore}");
             return Some(Refusal::new(code::UPDATE_INVALID, found, hint));
         }
         (self.can_restore && ReleaseVersion::parse(version) > ReleaseVersion::parse(&target.version)).then(|| {
             let found = format!(
-                "the last update has installed {version} on {changed}, and an update to the older {} would leave it \
-                 there for good",
+                "the last update installed {version} on {changed}, and an update to the older {} would make that \
+                 permanent",
                 target.version
             );
             let hint = "Undo that update first: postroad update restore; or accept it: postroad update abandon, then \
@@ -161,9 +162,9 @@ impl<'a> Latest<'a> {
             return Vec::new();
         }
         let replaced = (run.state != RunState::Abandoned)
-            .then(|| format!("This update takes the place of {}, which has not finished", run.title()));
+            .then(|| format!("This update replaces {}, which has not finished", run.title()));
         let lost = (*can_restore && !changed.is_empty())
-            .then(|| format!("After this update has begun, {version} can no longer be undone on {changed}"));
+            .then(|| format!("Once this update starts, {version} can no longer be rolled back on {changed}"));
         replaced.into_iter().chain(lost).collect()
     }
 }
@@ -182,9 +183,9 @@ fn planned(target: &Target, fleet: &Fleet, id: NodeId, member: &Member) -> Plann
     let interruptions = [
         not_to_drain.flatten().map(|reason| undrained(&reason)),
         (!fleet.keeps_majority_without(id))
-            .then(|| "commands wait for a moment, because fewer than three control nodes vote".to_owned()),
-        (reset > 0).then(|| format!("flows to nodes of an older release are reset: {reset} now")),
-        member.has_ingress.then(|| "WebSockets and event streams of its HTTP ingress are closed".to_owned()),
+            .then(|| "commands pause briefly, because there are fewer than three voting control nodes".to_owned()),
+        (reset > 0).then(|| format!("connections to nodes on an older release are reset (currently {reset})")),
+        member.has_ingress.then(|| "WebSockets and event streams on its HTTP ingress are closed".to_owned()),
         seen.is_some_and(|seen| seen.has_media_balancer).then(|| "its media sessions are told to reconnect".to_owned()),
     ];
     PlannedNode {
@@ -241,10 +242,10 @@ fn check(target: &Target, fleet: &Fleet, nodes: &[PlannedNode]) -> Result<(), Re
         Some((ReleaseVersion::parse(runs)?, runs, &control.name))
     });
     if let Some((own, runs, name)) = releases.min().filter(|(_, runs, _)| minors_behind(runs, version) > 1) {
-        let found = format!("the control node {name} runs {runs}, two or more minor versions behind {version}");
+        let found = format!("control node {name} runs {runs}, which is two or more minor versions behind {version}");
         let hint = format!(
-            "Update to a release {}.x first: postroad update start ARCHIVE; or install {version} on each control node \
-             by hand, and run there: postroad node reload",
+            "Update to a {}.x release first: postroad update start ARCHIVE. Alternatively, install {version} manually \
+             on each control node and reload it: postroad node reload",
             next_minor(&own, version)
         );
         return Err(Refusal::new(code::UPDATE_CONTROL_BEHIND, found, hint));
@@ -256,8 +257,9 @@ fn check(target: &Target, fleet: &Fleet, nodes: &[PlannedNode]) -> Result<(), Re
         if let Some(Refusal { message, hint, .. }) = control.obstacle(target)
             && behind > 0
         {
-            let found =
-                format!("{version} needs control nodes of its minor version, and {name} cannot follow: {message}");
+            let found = format!(
+                "{version} requires control nodes on the same minor version, but {name} cannot be updated: {message}"
+            );
             return Err(Refusal::new(code::UPDATE_CONTROL_BEHIND, found, hint));
         }
     }

@@ -75,7 +75,7 @@ impl Target {
     /// # Errors Returns `UPDATE_INVALID` unless all archives are for the same release and for different architectures.
     pub fn of(archives: Vec<Archive>) -> Result<Self, Refusal> {
         let invalid = |found: String| {
-            Refusal::new(code::UPDATE_INVALID, found, "Give one archive for each architecture, all of the same release")
+            Refusal::new(code::UPDATE_INVALID, found, "Provide one archive per architecture, all from the same release")
         };
         let Some(first) = archives.first().filter(|_| archives.len() <= ARCHITECTURES_MAX) else {
             return Err(invalid(format!("an update takes 1 to {ARCHITECTURES_MAX} archives, not {}", archives.len())));
@@ -86,10 +86,13 @@ impl Target {
             archive.check()?;
             let own = &archive.description;
             if own.version != version || own.level != level {
-                return Err(invalid(format!("the archives are of two releases, {version} and {}", own.version)));
+                return Err(invalid(format!(
+                    "the archives are from different releases, {version} and {}",
+                    own.version
+                )));
             }
             if archives[..at].iter().any(|other| other.description.architecture == own.architecture) {
-                return Err(invalid(format!("two archives are for {}", own.architecture)));
+                return Err(invalid(format!("there are two archives for {}", own.architecture)));
             }
         }
         Ok(Self { version, level, archives })
@@ -101,7 +104,8 @@ impl Target {
         if self.level >= level {
             return Ok(());
         }
-        let found = format!("{} reads format level {}, and the cluster is at level {level}", self.version, self.level);
+        let found =
+            format!("{} supports format level {}, but the cluster is at level {level}", self.version, self.level);
         Err(Refusal::new(code::LEVEL_UNSUPPORTED, found, format!("Use {}", level.releases())))
     }
 
@@ -126,9 +130,9 @@ impl Options {
     /// `UPDATE_INVALID`.
     pub fn check(&self) -> Result<(), Refusal> {
         let (found, flag) = if !(1..=BATCH_MAX).contains(&self.batch) {
-            (format!("a batch has 1 to {BATCH_MAX} nodes, not {}", self.batch), "--batch")
+            (format!("a batch must have 1 to {BATCH_MAX} nodes, not {}", self.batch), "--batch")
         } else if self.observe_seconds > OBSERVE_MAX.as_secs() {
-            (format!("the first node is observed for {} min at most", OBSERVE_MAX.as_secs() / 60), "--observe")
+            (format!("the first node can be observed for at most {} min", OBSERVE_MAX.as_secs() / 60), "--observe")
         } else {
             return Ok(());
         };

@@ -17,7 +17,7 @@ use crate::{
     refusal::{Refusal, code},
 };
 
-const WAIT: &str = "Wait for its end: postroad update status --follow; or stop it first: postroad update pause";
+const WAIT: &str = "Wait for it to finish: postroad update status --follow; or pause it first: postroad update pause";
 
 fn name(cluster: &dyn ClusterInfo, node: NodeId) -> String {
     cluster.node_name(node).map_or_else(|| node.to_string(), ToString::to_string)
@@ -69,7 +69,11 @@ fn check_at_rest(run: &Run, cluster: &dyn ClusterInfo) -> Result<(), Refusal> {
 }
 
 fn has_ended(run: &Run) -> Refusal {
-    Refusal::new(code::UPDATE_NONE, format!("no update is under way: {} is {}", run.title(), run.state.as_str()), START)
+    Refusal::new(
+        code::UPDATE_NONE,
+        format!("no update is in progress: {} is {}", run.title(), run.state.as_str()),
+        START,
+    )
 }
 
 fn add_new_nodes(run: &mut Run, entry: Entry, cluster: &dyn ClusterInfo) {
@@ -179,11 +183,12 @@ pub(super) fn abandon(run: &mut Run, entry: Entry, cluster: &dyn ClusterInfo) ->
         return Err(Refusal::new(
             code::RELAY_UPDATE_COMMITTED,
             format!(
-                "{} has reached the control node {}, and control nodes must not stay on different releases",
+                "{} has already reached control node {}, and control nodes must not be left on different releases",
                 run.title(),
                 name(cluster, *node)
             ),
-            "Let it finish: postroad update retry; or go back: postroad update pause, then postroad update restore",
+            "Let it finish: postroad update retry; or roll it back: postroad update pause, then postroad update \
+             restore",
         ));
     }
     stop(run, entry, RunState::Abandoned);
@@ -197,8 +202,8 @@ pub(super) fn restore(run: &mut Run, entry: Entry, force: bool, cluster: &dyn Cl
     check_at_rest(run, cluster)?;
     let has_risen = cluster.check_level(run.level_before.next()).is_ok();
     if run.is_confirmed || has_risen {
-        let why = if has_risen { "the format level has risen since" } else { "it was confirmed" };
-        let found = format!("there is no way back from {}: {why}", run.title());
+        let why = if has_risen { "the format level has since been raised" } else { "it was confirmed" };
+        let found = format!("{} cannot be rolled back: {why}", run.title());
         return Err(Refusal::new(code::UPDATE_FINAL, found, "Install a later release: postroad update start ARCHIVE"));
     }
     run.id = entry.version;
@@ -218,13 +223,13 @@ pub(super) fn confirm(run: &mut Run, cluster: &dyn ClusterInfo) -> Result<Applie
         return Ok(Applied::Unchanged);
     }
     if run.is_restore && run.state == RunState::Finished {
-        let found = format!("there is no update to confirm: the update to {} was undone", run.target.version);
+        let found = format!("there is no update to confirm: the update to {} was rolled back", run.target.version);
         return Err(Refusal::new(code::UPDATE_NONE, found, START));
     }
     check_at_rest(run, cluster)?;
     if matches!(run.state, RunState::Paused | RunState::Failed) {
-        let found = format!("{} has stopped before its end", run.title());
-        let hint = "Finish it: postroad update retry; or end it: postroad update abandon";
+        let found = format!("{} stopped before it finished", run.title());
+        let hint = "Finish it: postroad update retry; or abandon it: postroad update abandon";
         return Err(Refusal::new(code::UPDATE_UNDER_WAY, found, hint));
     }
     run.is_confirmed = true;

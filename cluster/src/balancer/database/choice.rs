@@ -79,22 +79,23 @@ impl NodeExclusion {
 impl fmt::Display for NodeExclusion {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::NeverProbed => f.write_str("no probe of it has come back yet"),
+            Self::NeverProbed => f.write_str("its first probe has not finished yet"),
             Self::Unreachable { failures, failure } => {
                 match failures {
                     1 => f.write_str("a probe failed")?,
-                    _ => write!(f, "{failures} probes in a row failed")?,
+                    _ => write!(f, "{failures} consecutive probes failed")?,
                 }
                 failure.iter().try_for_each(|failure| write!(f, ": {failure}"))
             }
-            Self::Stale { age_ms } => write!(f, "its last answer is {age_ms} ms old, so its state is unknown"),
+            Self::Stale { age_ms } => write!(f, "its state is unknown because its last response is {age_ms} ms old"),
             Self::OtherIdentity { announced } => {
-                write!(f, "{announced:?} answers at its address; the id in [nodes] must be what the node announces")
+                write!(f, "the server at its address identifies as {announced:?}; the ID in [nodes] must match")
             }
-            Self::SameServer { node } => write!(f, "its address leads to the same server as that of {node}"),
+            Self::SameServer { node } => write!(f, "its address points to the same server as {node}"),
             Self::OtherCluster { announced } => write!(
                 f,
-                "it belongs to another database cluster, {announced}; if that is the right one, set [monitor] cluster to it"
+                "it belongs to a different database cluster, {announced}; if that is the intended cluster, set \
+                 [monitor] cluster to that value"
             ),
         }
     }
@@ -151,26 +152,26 @@ impl fmt::Display for NoPrimary {
             Self::NobodyAnnounces => f.write_str("no healthy node reports that it is the primary"),
             Self::ReadOnly { nodes } => write!(f, "{} does not accept writes", nodes.join(", ")),
             Self::NoLock { nodes } => {
-                let each = nodes.iter().map(|(node, why)| format!("{node} accepts them, but {why}"));
+                let each = nodes.iter().map(|(node, why)| format!("{node} accepts writes, but {why}"));
                 f.write_str(&each.collect::<Vec<_>>().join("; "))
             }
             Self::Older { nodes, epoch, newest } => write!(
                 f,
-                "{} has an older database epoch than {epoch}, which {} has had. If that was lost or rebuilt, forget \
-                 it: postroad balancer set NAME{} (without a cluster, remove it from [nodes] and reload); then add it \
-                 again",
+                "{} may be a former primary: its database epoch is older than epoch {epoch}, which was seen on {}. If \
+                 the newer node was lost or rebuilt, remove it: postroad balancer set NAME{} (without a cluster, \
+                 remove it from [nodes] and reload); then add it again",
                 nodes.join(", "),
                 newest.join(", "),
                 newest.iter().flat_map(|node| [" --without ", node]).collect::<String>()
             ),
             Self::Ambiguous { nodes } => write!(
                 f,
-                "{} are all primaries of the same database epoch, so none is chosen: stop or demote all but one",
+                "{} are all primaries with the same database epoch, so none was selected: stop or demote all but one",
                 nodes.join(" and ")
             ),
             Self::Clusters { nodes } => {
-                f.write_str("the nodes belong to several database clusters, so none is chosen:")?;
-                nodes.iter().try_for_each(|(node, cluster)| write!(f, " {node} to {cluster}"))
+                f.write_str("no primary was selected because the nodes belong to different database clusters:")?;
+                nodes.iter().try_for_each(|(node, cluster)| write!(f, " {node} in {cluster}"))
             }
             Self::Replicating { nodes } => write!(
                 f,
@@ -180,14 +181,15 @@ impl fmt::Display for NoPrimary {
             ),
             Self::SourceLost { lost, nodes } => write!(
                 f,
-                "{} does not answer, and no other node is the primary: {} accepts writes but replicates from another server",
+                "{} is not responding, and no other node is the primary: {} accepts writes but replicates from another \
+                 server",
                 lost.join(", "),
                 nodes.join(", ")
             ),
             Self::Outside { node } => write!(
                 f,
-                "{node} accepts writes but keeps no log that a replica could follow: turn that on (log_bin, \
-                 max_wal_senders), or take the other nodes off the balancer's list"
+                "{node} accepts writes but has no replication log: enable it (log_bin, max_wal_senders), or remove the \
+                 other nodes from the balancer"
             ),
         }
     }

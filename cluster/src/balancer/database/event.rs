@@ -184,14 +184,14 @@ impl fmt::Display for LogEvent {
             }
             Self::Aside { node, why } => write!(f, "node {node} excluded: {why}"),
             Self::Refuses { node, failure } => {
-                write!(f, "node {node} is alive and keeps its role, but cannot be watched: {failure}")
+                write!(f, "node {node} is up but cannot be monitored, and keeps its last known role: {failure}")
             }
-            Self::Role { node, from, to } => write!(f, "node {node} was {} and is {}", from.as_str(), to.as_str()),
+            Self::Role { node, from, to } => write!(f, "node {node} changed from {} to {}", from.as_str(), to.as_str()),
             Self::Epoch { node, from, to } => write!(f, "node {node}: database epoch changed from {from} to {to}"),
             Self::Primary { target, generation } => {
                 write!(f, "writes go to {}, database epoch {} (generation {generation})", target.node, target.epoch)
             }
-            Self::NoPrimary { why, generation } => write!(f, "writes are refused: {why} (generation {generation})"),
+            Self::NoPrimary { why, generation } => write!(f, "writes are rejected: {why} (generation {generation})"),
             Self::Nodes { nodes } => write!(f, "the nodes are {}", nodes.join(", ")),
         }
     }

@@ -221,32 +221,33 @@ impl ProbeErrorKind {
     #[must_use]
     pub const fn describe(self) -> &'static str {
         match self {
-            Self::Name => "the node's name resolves to no address",
-            Self::Refused => "TCP was refused: nothing listens there, or a firewall refuses",
+            Self::Name => "the node's host name does not resolve",
+            Self::Refused => {
+                "connection refused: nothing is listening on that port, or a firewall rejects the connection"
+            }
             Self::Source => "the source address cannot be used: [proxy] source must be an address of this host",
             Self::Authentication => {
-                "authentication was refused: check [monitor] user and password, and the account's host, which \
-                 must be this balancer's address as the node sees it"
+                "authentication failed: check [monitor] user and password, and that the account's host matches this \
+                 balancer's address as the node sees it"
             }
             Self::Tls => "TLS failed",
             Self::HandshakeClosed => {
-                "the node closed the connection in the handshake: it must accept this balancer's \
-                                      PROXY header (proxy_protocol_networks in MariaDB), or set \
-                                      [routing] proxy_protocol = false"
+                "the node closed the connection during the handshake: allow this balancer's PROXY header \
+                 (proxy_protocol_networks in MariaDB), or set [routing] proxy_protocol = false"
             }
             Self::Saturated => "the node has reached its connection limit",
-            Self::Busy => "the node is busy: it answers a handshake, and makes the probe wait",
-            Self::Closed => "the node refuses new sessions, probably those of applications too",
-            Self::Offline => "the node is closed to applications",
-            Self::Timeout => "no answer in time",
-            Self::Answer => "the answer is not what the probe asked for",
+            Self::Busy => "the node is busy: it responds to a handshake, but not to the probe",
+            Self::Closed => "the node rejects new sessions, probably from applications too",
+            Self::Offline => "the node does not accept application connections",
+            Self::Timeout => "the probe timed out",
+            Self::Answer => "the node sent an unexpected response to the probe",
             Self::Connection => "the connection was lost",
-            Self::Account => "the monitoring account was refused: it may be expired, locked or at its limit",
-            Self::Rights => "the monitoring account lacks a privilege",
-            Self::Query => "the node answered the probe's query with an error",
+            Self::Account => "the monitoring account was rejected: it may be expired, locked or at its limit",
+            Self::Rights => "the monitoring account is missing a privilege",
+            Self::Query => "the probe's query returned an error",
             Self::Header => {
-                "the node does not accept this balancer's PROXY header: set [routing] proxy_protocol = false, which \
-                 MySQL needs, or add the balancer's address to proxy_protocol_networks in MariaDB"
+                "the node does not accept this balancer's PROXY header: set [routing] proxy_protocol = false (required \
+                 for MySQL), or add the balancer's address to proxy_protocol_networks in MariaDB"
             }
         }
     }
@@ -335,8 +336,8 @@ impl LockEvidence {
     pub fn check(&self, unhealthy_after: u64) -> Result<(), String> {
         match &self.why {
             _ if self.held && self.missed < unhealthy_after => Ok(()),
-            Some(why) => Err(format!("has no Patroni that answers ({why})")),
-            None => Err("does not have Patroni's leader lock".to_owned()),
+            Some(why) => Err(format!("gets no response from Patroni ({why})")),
+            None => Err("does not hold Patroni's leader lock".to_owned()),
         }
     }
 }

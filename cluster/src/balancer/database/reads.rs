@@ -49,7 +49,7 @@ impl fmt::Display for ReadExclusion {
         match self {
             Self::Aside(aside) => aside.fmt(f),
             Self::Primary => f.write_str("it is the primary, and [routing] primary_in_ro is false"),
-            Self::NotChosen => f.write_str("it reports that it is a primary and was not chosen"),
+            Self::NotChosen => f.write_str("it reports that it is a primary, but was not selected"),
             Self::NotStreaming { primary } => write!(f, "{primary} does not list it as connected"),
             Self::Behind { lag } => {
                 write!(f, "it is {} bytes and {:.1} s behind", lag.bytes, lag.duration.as_secs_f64())
@@ -58,12 +58,12 @@ impl fmt::Display for ReadExclusion {
             Self::Full { connections, connections_max } => {
                 write!(f, "{connections} of its {connections_max} connections are in use")
             }
-            Self::Outside => f.write_str("it is outside the cluster that the others form"),
+            Self::Outside => f.write_str("it is not part of the same cluster as the other nodes"),
             Self::NoGtids => f.write_str(
                 "its lag is unknown without GTIDs: set gtid_mode = ON on all nodes, or [routing] max_lag_bytes = 0 and \
                  max_lag_seconds = 0",
             ),
-            Self::NoLoadBalance => f.write_str("it has Patroni's tag noloadbalance"),
+            Self::NoLoadBalance => f.write_str("it has the Patroni tag noloadbalance"),
             Self::Unsynced { state } => write!(f, "it is not synced with its Galera cluster: {state}"),
         }
     }

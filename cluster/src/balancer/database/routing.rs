@@ -76,9 +76,9 @@ impl fmt::Display for RoutingError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Write(reason) => reason.fmt(f),
-            Self::Read(reason) => write!(f, "no node takes reads, and there is no primary: {reason}"),
+            Self::Read(reason) => write!(f, "no node is available for reads, and there is no primary: {reason}"),
             Self::Tried(port) => {
-                write!(f, "every node for {} was tried, and none accepted the connection", port.as_str())
+                write!(f, "none of the nodes for {} accepted the connection", port.as_str())
             }
         }
     }

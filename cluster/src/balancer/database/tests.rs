@@ -206,7 +206,7 @@ fn a_configured_cluster_excludes_strangers_instead_of_refusing_all() {
     probed(&mut balancer, 0, "b", Ok(ProbeAnswer { cluster: Some("8".into()), ..answer("b", Role::Primary, 5) }));
     assert_eq!(write(&balancer), Ok("a"));
     let aside = balancer.report(at(0)).nodes[1].aside.clone();
-    assert!(aside.unwrap().starts_with("it belongs to another database cluster, 8; if that is the right one"));
+    assert!(aside.unwrap().starts_with("it belongs to a different database cluster, 8; if that is the intended"));
 }
 
 /// Creates a new balancer from the state that `balancer` last persisted.
@@ -297,7 +297,7 @@ fn what_others_say_of_a_node_counts_only_while_it_does_not_answer() {
         probed(&mut balancer, 20 + miss, "b", failed(ProbeErrorKind::Refused));
     }
     assert_eq!(write(&balancer), Err(&older(u64::MAX)));
-    assert!(older(7).to_string().contains("than 7, which b has had. If that was lost or rebuilt"));
+    assert!(older(7).to_string().contains("than epoch 7, which was seen on b. If the newer node was lost or rebuilt"));
     let (without, with) = (list(&["a", "c"]), list(&NODES));
     on(&mut balancer, 40, Event::Nodes { nodes: without });
     assert_eq!(write(&balancer), Ok("a"));
@@ -318,7 +318,9 @@ fn writes_go_to_the_holder_of_the_leader_lock() {
     let leads = || {
         let mut balancer = with(settings.clone(), &NODES);
         probed_with(&mut balancer, 0, "a", primary("a", 1), not_held());
-        assert!(balancer.routing.write.as_ref().unwrap_err().to_string().contains("a accepts them, but does not have"));
+        assert!(
+            balancer.routing.write.as_ref().unwrap_err().to_string().contains("a accepts writes, but does not hold")
+        );
         probed_with(&mut balancer, 10, "a", primary("a", 1), held());
         assert_eq!(write(&balancer), Ok("a"));
         balancer
@@ -328,7 +330,7 @@ fn writes_go_to_the_holder_of_the_leader_lock() {
         assert_eq!(closed(&probed_with(&mut balancer, ms, "a", primary("a", 1), dead())), closes, "at {ms}");
     }
     let why = balancer.routing.write.as_ref().unwrap_err().to_string();
-    assert_eq!(why, "a accepts them, but has no Patroni that answers (connection refused)");
+    assert_eq!(why, "a accepts writes, but gets no response from Patroni (connection refused)");
     probed_with(&mut balancer, 50, "b", primary("b", 2), held());
     assert_eq!(write(&balancer), Ok("b"));
 
@@ -410,7 +412,7 @@ fn reads_go_to_nodes_that_stream_keep_up_and_have_room() {
             Err("its lag is unknown, and a lag limit is set"),
         ),
         ("and no limit is set", no_limit, dumb, Ok(())),
-        ("outside", with_primary, none, Err("it is outside the cluster that the others form")),
+        ("outside", with_primary, none, Err("it is not part of the same cluster as the other nodes")),
     ];
     for (case, settings, of_b, expected) in table {
         let mut balancer = with(settings, &NODES);
@@ -462,8 +464,8 @@ fn a_node_that_cannot_be_reached_is_excluded_at_the_third_failure() {
     assert_eq!(write(&balancer), Err(&NoPrimary::NobodyAnnounces));
     assert_eq!(readers(&balancer), ["b", "c"], "reads go on");
     let said = lines(&effects);
-    assert!(said[0].starts_with("node a excluded: 3 probes in a row failed: TCP was refused"), "{said:?}");
-    assert_eq!(said[1], "writes are refused: no healthy node reports that it is the primary (generation 2)");
+    assert!(said[0].starts_with("node a excluded: 3 consecutive probes failed: connection refused"), "{said:?}");
+    assert_eq!(said[1], "writes are rejected: no healthy node reports that it is the primary (generation 2)");
     let effects = probed(&mut balancer, 40, "a", primary("a", 1));
     assert_eq!(
         lines(&effects),
@@ -495,7 +497,7 @@ fn evidence_grows_too_old_at_its_limit_and_closes_nothing_by_itself() {
         assert_eq!(write(&balancer), Ok("a"));
         let effects = on(&mut balancer, 5_000, Event::EvidenceExpired);
         assert_eq!((closed(&effects), readers(&balancer)), (None, vec!["b"]));
-        assert!(lines(&effects)[0].contains("its last answer is 5000 ms old"), "{effects:?}");
+        assert!(lines(&effects)[0].contains("its last response is 5000 ms old"), "{effects:?}");
         assert_eq!(write(&balancer), Err(&NoPrimary::NobodyAnnounces), "new ones are refused");
         assert_eq!(closed(&probed(&mut balancer, 5_005, "b", secondary("b", 1))), None, "it does not know");
         balancer
@@ -585,7 +587,7 @@ fn two_primaries_of_one_epoch_refuse_writes_until_one_is_gone() {
     let effects = probed(&mut balancer, 20, "c", primary("c", 2));
     assert_eq!(closed(&effects), Some(None));
     assert!(
-        lines(&effects).iter().any(|line| line.contains("all primaries of the same database epoch")),
+        lines(&effects).iter().any(|line| line.contains("all primaries with the same database epoch")),
         "{effects:?}"
     );
     let report = balancer.report(at(20));
@@ -672,7 +674,7 @@ fn a_primary_that_refuses_the_monitoring_account_stays_the_primary() {
         let readers_left = if [Saturated, Busy, Closed].contains(&cause) { vec!["c"] } else { vec!["b", "c"] };
         let mut balancer = settled();
         let effects = probed(&mut balancer, 1_000, "a", failed(cause));
-        assert!(lines(&effects)[0].starts_with("node a is alive and keeps its role, but cannot"), "{effects:?}");
+        assert!(lines(&effects)[0].starts_with("node a is up but cannot be monitored, and keeps"), "{effects:?}");
         for second in 1..=20 {
             let effects = probed(&mut balancer, second * 1_000, "a", failed(cause));
             assert_eq!((closed(&effects), lines(&effects)), (None, vec![]));
@@ -756,7 +758,7 @@ fn nodes_without_a_name_of_their_own_are_told_apart_by_their_servers() {
     probed(&mut balancer, 0, "c", nameless("c", Role::Primary, "1"));
     assert_eq!((write(&balancer), readers(&balancer)), (Ok("a"), vec!["b"]), "a does not compete with itself");
     let aside = balancer.report(at(0)).nodes[2].aside.clone();
-    assert_eq!(aside.as_deref(), Some("its address leads to the same server as that of a"));
+    assert_eq!(aside.as_deref(), Some("its address points to the same server as a"));
     // A replica that still follows a former primary has the same name and an older epoch.
     probed(&mut balancer, 10, "a", Ok(ProbeAnswer { epoch: 2, ..nameless("a", Role::Primary, "1").unwrap() }));
     assert_eq!(readers(&balancer), Vec::<&str>::new());

@@ -35,7 +35,7 @@ impl fmt::Display for SourceError {
             Self::Text(text) => {
                 write!(f, "{text:?} is not an address or a network, such as 10.0.0.7 or 10.0.0.0/24 or fd00::/64")
             }
-            Self::TooMany(count) => write!(f, "{count} addresses and networks, at most {PROXY_SOURCES_MAX}"),
+            Self::TooMany(count) => write!(f, "{count} addresses and networks exceed the limit of {PROXY_SOURCES_MAX}"),
         }
     }
 }

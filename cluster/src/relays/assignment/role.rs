@@ -64,10 +64,10 @@ impl RelayAssignment {
     fn rate(&self, now: MonotonicTime, relay: NodeId, path: &PairRelay) -> (RelayRole, String) {
         let seconds = |due: MonotonicTime| due.duration_since(now).as_secs();
         if let Some(due) = self.failures.get(&relay) {
-            return (RelayRole::Unused, format!("a move to it failed, and is retried in {} s", seconds(*due)));
+            return (RelayRole::Unused, format!("a move to it failed and will be retried in {} s", seconds(*due)));
         }
         let Some(round_trip) = path.round_trip.filter(|_| path.is_up()) else {
-            return (RelayRole::Unused, "probes through it get no answer".to_owned());
+            return (RelayRole::Unused, "probes through it get no response".to_owned());
         };
         let assigned = self.chosen.iter().filter_map(|relay| self.seen.paths.get(relay)?.usable());
         let closest = assigned.min().unwrap_or(round_trip);
@@ -80,24 +80,24 @@ impl RelayAssignment {
         let left = self.probation_left(now, relay).as_secs();
         let plan = self.plan.as_ref().filter(|plan| plan.relays.contains(&relay) != is_chosen);
         let why = match (path.away, plan, role) {
-            (Some(RelayExclusion::Refuses), ..) => "it has refused new connections lately".to_owned(),
+            (Some(RelayExclusion::Refuses), ..) => "it recently rejected new connections".to_owned(),
             (Some(RelayExclusion::Unreachable), ..) => "most nodes cannot reach it".to_owned(),
             (Some(RelayExclusion::Pending), ..) => "it is pending".to_owned(),
-            (Some(RelayExclusion::Drains), ..) => "it drains".to_owned(),
+            (Some(RelayExclusion::Drains), ..) => "it is draining".to_owned(),
             (Some(_), ..) => "it is stale for the link".to_owned(),
             _ if left > 0 && !is_chosen => format!("{DEFERRED} in {left} s"),
             (_, Some(plan), _) if plan.deferrals > 0 => format!("{DEFERRED} in {} s", seconds(plan.due)),
-            (_, Some(plan), _) if is_chosen => format!("rebalancing takes its role in {} s", seconds(plan.due)),
+            (_, Some(plan), _) if is_chosen => format!("rebalancing unassigns it in {} s", seconds(plan.due)),
             (_, Some(plan), _) => format!("rebalancing assigns it in {} s", seconds(plan.due)),
             (.., RelayRole::Primary) if round_trip == closest => "it is the nearest assigned relay".to_owned(),
-            (.., RelayRole::Primary) => "no assigned relay is 30 % and 5 ms nearer".to_owned(),
-            (.., RelayRole::Backup) if !path.is_local => "one relay must be off the control nodes".to_owned(),
-            (.., RelayRole::Backup) => "it is much farther than a primary".to_owned(),
-            _ if path.is_impaired => "it drops large packets, or has dropped data".to_owned(),
-            _ if !is_near(round_trip, closest) => "it is over 20 % and 3 ms farther".to_owned(),
-            _ if self.seen.is_paused => "rebalancing pauses during an update".to_owned(),
+            (.., RelayRole::Primary) => "no assigned relay is at least 30 % and 5 ms faster".to_owned(),
+            (.., RelayRole::Backup) if !path.is_local => "one relay must be outside the control nodes".to_owned(),
+            (.., RelayRole::Backup) => "its latency is much higher than a primary's".to_owned(),
+            _ if path.is_impaired => "it drops large packets or has dropped data".to_owned(),
+            _ if !is_near(round_trip, closest) => "its latency is more than 20 % and 3 ms higher".to_owned(),
+            _ if self.seen.is_paused => "rebalancing is paused during an update".to_owned(),
             _ if self.chosen.len() < self.seen.spread => "it is being measured".to_owned(),
-            _ => format!("the spread of {} is filled", self.seen.spread),
+            _ => format!("the link already has its spread of {}", self.seen.spread),
         };
         (role, why)
     }

@@ -255,7 +255,7 @@ fn a_relay_off_the_control_nodes_is_assigned_once_it_is_reachable_however_far() 
     assert_eq!(pair.until_assigned(3), 31);
     pair.run(600);
     assert_eq!((pair.chosen(), pair.moves.len()), (vec![1, 3], 0));
-    assert_eq!(pair.why(3), (RelayRole::Backup, "one relay must be off the control nodes".to_owned()));
+    assert_eq!(pair.why(3), (RelayRole::Backup, "one relay must be outside the control nodes".to_owned()));
 }
 
 // After a node starts, its first flows open before any relay is assigned.

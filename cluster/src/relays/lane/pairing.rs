@@ -59,8 +59,8 @@ impl<C> Pairing<C> {
         let own = self.by_node.get(&admission.node).copied().unwrap_or(0);
         let all = self.waiting.len() + self.joined;
         if own >= LANES_PER_NODE_MAX || all >= RELAY_LANES_MAX {
-            let found = format!("the relay has {all} lanes, {own} of them of this node");
-            return Err(Refusal::new(code::TOO_MANY, found, "The flow takes another relay, or stays on its circuit"));
+            let found = format!("the relay has {all} lanes open, {own} of them for this node");
+            return Err(Refusal::new(code::TOO_MANY, found, "The flow uses another relay or stays on its circuit"));
         }
         self.by_node.insert(admission.node, own + 1);
         self.unused.extend(tokens.map(|token| (token, tokens[0])));

@@ -67,7 +67,7 @@ impl Relay {
             Err(step) => return step,
         };
         let Some(connection) = self.sessions.get(&target).copied() else {
-            return Step::Wait(ENDPOINT_TIMEOUT, absent("the link's target node has no session at this relay"));
+            return Step::Wait(ENDPOINT_TIMEOUT, absent("the link's target node is not connected to this relay"));
         };
         let asking = asker.connection;
         let reply = asker.reply;
@@ -118,7 +118,7 @@ impl Relay {
             Some(known) if known.node == target && known.held_until.is_some() => refused(restarting()),
             Some(known) if known.node == target && known.generation == generation => Ok(target),
             _ if !self.sessions.contains_key(&target) => {
-                Err(Step::Wait(ENDPOINT_TIMEOUT, absent("the link's target node has no session at this relay")))
+                Err(Step::Wait(ENDPOINT_TIMEOUT, absent("the link's target node is not connected to this relay")))
             }
             _ => Err(Step::Wait(ENDPOINT_TIMEOUT, endpoint_absent())),
         }
@@ -165,14 +165,18 @@ pub(super) fn route<'a>(held: &'a ActivePolicy, grant: &Grant) -> Result<&'a Pol
     match held.policy.routes.get(&grant.link) {
         Some(route) if route.generation == grant.generation => Ok(route),
         Some(route) if route.generation < grant.generation => {
-            let found = format!("{} is {} here, the grant is for {}", grant.link, route.generation, grant.generation);
+            let found = format!(
+                "{} is {} on this relay, but the grant is for {}",
+                grant.link, route.generation, grant.generation
+            );
             Err(Step::Wait(POLICY_TIMEOUT, mismatch(&found)))
         }
         None if grant.issued >= held.issued => {
-            Err(Step::Wait(POLICY_TIMEOUT, mismatch(&format!("{} is not known here", grant.link))))
+            Err(Step::Wait(POLICY_TIMEOUT, mismatch(&format!("{} is unknown to this relay", grant.link))))
         }
         Some(route) => {
-            let found = format!("{} is {} by now, the grant is for {}", grant.link, route.generation, grant.generation);
+            let found =
+                format!("{} is now {}, but the grant is for {}", grant.link, route.generation, grant.generation);
             Err(Step::Answer(NodeResponse::Refused(mismatch(&found))))
         }
         None => {
@@ -192,15 +196,15 @@ pub(super) fn mismatch(found: &str) -> Refusal {
     Refusal::new(
         code::POLICY_MISMATCH,
         format!("the request does not match policy: {found}"),
-        "The link was changed or deleted, or a snapshot is late: postroad explain NAME",
+        "The link was changed or deleted, or a snapshot is delayed. For details: postroad explain NAME",
     )
 }
 
 pub(super) fn policy_expired() -> Refusal {
     Refusal::new(
         code::POLICY_EXPIRED,
-        "the lease of this relay's policy has ended: it admits nothing new until a control node renews it",
-        "Bring back a majority of the control nodes: postroad control list",
+        "this relay's policy lease has expired: it rejects new connections until a control node renews the lease",
+        "Bring a majority of the control nodes back online. To see their state: postroad control list",
     )
 }
 
@@ -208,7 +212,7 @@ fn untrusted(found: &str) -> Refusal {
     Refusal::new(
         code::GRANT_UNTRUSTED,
         format!("the grant is not trusted: {found}"),
-        "Check whether node and relay reach a control node: postroad status",
+        "Check that the node and the relay can reach a control node: postroad status",
     )
 }
 
@@ -220,7 +224,7 @@ fn restarting() -> Refusal {
 fn endpoint_absent() -> Refusal {
     Refusal::new(
         code::ENDPOINT_ABSENT,
-        "the link's target node has not registered its endpoint at this relay",
-        "Another relay may have it: postroad explain NAME",
+        "the link's target node has not registered its endpoint with this relay",
+        "It may be registered with another relay. For details: postroad explain NAME",
     )
 }

@@ -35,7 +35,7 @@ impl Relay {
                 known.waiters.push((node, asker));
                 return self.owe(asker);
             }
-            let refusal = too_many("this channel is being opened already");
+            let refusal = too_many("this channel is already being opened");
             return self.reply(asker.reply, NodeResponse::Refused(refusal), effects);
         }
         let connection = match self.channel_check(turn, asker, key, peer, &draws) {
@@ -78,21 +78,25 @@ impl Relay {
             return Err(admission::mismatch(&format!("no link connects {node} and {peer}")));
         }
         let connection = self.sessions.get(&peer).copied();
-        let connection = connection.ok_or_else(|| absent(&format!("{peer} has no session at this relay")))?;
+        let connection = connection.ok_or_else(|| absent(&format!("{peer} is not connected to this relay")))?;
         let pair = ChannelKey { circuit: CircuitId(0), ..key }..=ChannelKey { circuit: CircuitId(u64::MAX), ..key };
         if self.channels.range(pair).count() >= CHANNELS_PER_PAIR_MAX {
-            return Err(too_many(&format!("{node} and {peer} have {CHANNELS_PER_PAIR_MAX} channels here")));
+            return Err(too_many(&format!(
+                "{node} and {peer} have reached the limit of {CHANNELS_PER_PAIR_MAX} channels on this relay"
+            )));
         }
         let full = |node: &NodeId| self.channels_of.get(node).map_or(0, BTreeSet::len) >= SESSION_CHANNELS_MAX;
         if let Some(node) = [node, peer].iter().find(|node| full(node)) {
-            return Err(too_many(&format!("{node} has {SESSION_CHANNELS_MAX} channels here")));
+            return Err(too_many(&format!(
+                "{node} has reached the limit of {SESSION_CHANNELS_MAX} channels on this relay"
+            )));
         }
         let fresh =
             |(index, draw): (usize, &ChannelToken)| !self.tokens.contains(draw) && !draws[..index].contains(draw);
         if draws.iter().enumerate().all(fresh) {
             return Ok(connection);
         }
-        Err(Refusal::new(code::CHANNEL_CLOSED, "a random token is in use already", "Try again"))
+        Err(Refusal::new(code::CHANNEL_CLOSED, "the randomly chosen token is already in use", "Try again"))
     }
 
     pub(super) fn offer_answered(&mut self, key: ChannelKey, refusal: Option<&Refusal>, effects: &mut Vec<Effect>) {
@@ -105,7 +109,7 @@ impl Relay {
             // A peer that timed out may still accept the offer, so tell it that the channel is gone.
             let [one, other] = channel.ends;
             if refusal.code == code::PEER_ABSENT {
-                let reason = "the offer was not answered in time".to_owned();
+                let reason = "the channel offer timed out".to_owned();
                 let request = RelayRequest::ChannelClosed { circuit: key.circuit, peer: one.node, reason };
                 effects.push(Effect::Notify { connection: other.connection, request });
             }

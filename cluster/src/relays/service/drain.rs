@@ -47,7 +47,7 @@ impl Relay {
             return;
         }
         for key in self.channels.keys().copied().collect::<Vec<_>>() {
-            self.channel_close(key, None, "the relay was drained and closes its remaining connections", effects);
+            self.channel_close(key, None, "the relay was drained and is closing its remaining connections", effects);
         }
     }
 }
@@ -56,14 +56,14 @@ pub(super) fn draining() -> Refusal {
     Refusal::new(
         code::RELAY_DRAINING,
         "relay refuses new tunnels: it is being drained",
-        "Other relays are used instead; to return this relay to service: postroad relay resume NAME",
+        "Other relays are used instead. To return this relay to service: postroad relay resume NAME",
     )
 }
 
 pub(super) fn drained() -> Refusal {
     Refusal::new(
         code::RELAY_DRAINING,
-        "relay refuses new channels: it was drained and the drain has timed out",
-        "Other relays are used instead; to return this relay to service: postroad relay resume NAME",
+        "relay refuses new channels: its drain has timed out",
+        "Other relays are used instead. To return this relay to service: postroad relay resume NAME",
     )
 }

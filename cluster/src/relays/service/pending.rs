@@ -193,7 +193,7 @@ impl Relay {
                 if of == link && generation <= up_to);
             registers && waiting.asker.connection == connection
         };
-        let refusal = Refusal::new(code::GENERATION_OLD, "the node has withdrawn the registration", "");
+        let refusal = Refusal::new(code::GENERATION_OLD, "the node withdrew the registration", "");
         self.waiting_drop(concerned, &refusal, effects);
     }
 

@@ -53,13 +53,17 @@ impl Relay {
             && known.node == node
             && known.generation > generation
         {
-            let found =
-                format!("generation {} of {link} is registered, which is newer than {generation}", known.generation);
+            let found = format!(
+                "generation {} of {link} is already registered and is newer than {generation}",
+                known.generation
+            );
             return refused(Refusal::new(code::GENERATION_OLD, found, "Register the newest generation"));
         }
         let links = self.links_of.entry(node).or_default();
         if links.len() >= REGISTRATIONS_PER_SESSION_MAX && !links.contains(&link) {
-            return refused(too_many(&format!("{node} has {REGISTRATIONS_PER_SESSION_MAX} endpoints here")));
+            return refused(too_many(&format!(
+                "{node} has reached the limit of {REGISTRATIONS_PER_SESSION_MAX} endpoints on this relay"
+            )));
         }
         links.insert(link);
         // The previous generation stayed in service until this point (RP-31).

@@ -80,7 +80,7 @@ impl Relay {
         if let Some(old) = self.sessions.get(&node).copied() {
             let there = self.connections.get(&old).and_then(|old| old.session);
             if there >= Some(session) {
-                let found = format!("{node} has a session that is not older than {session}");
+                let found = format!("{node} already has a session that is at least as new as {session}");
                 effects.push(Effect::CloseSession { connection: asker.connection, reason: found.clone() });
                 return Step::Answer(NodeResponse::Refused(ended(&found)));
             }
@@ -101,7 +101,7 @@ impl Relay {
 
     /// Replaces a session. Its registrations carry over to the newer session, and its channels are closed.
     fn replace(&mut self, old: u64, by: Generation, effects: &mut Vec<Effect>) {
-        let reason = format!("the node has the newer session {by}");
+        let reason = format!("replaced by the node's newer session {by}");
         self.counters.replaced += 1;
         if crate::mutation::accepts_stale_goodbyes() {
             if let Some(known) = self.connections.get_mut(&old) {
@@ -123,7 +123,7 @@ impl Relay {
             return;
         }
         let node = known.node;
-        self.leave_connection(asker.connection, "the node said goodbye", effects);
+        self.leave_connection(asker.connection, "the node closed the session", effects);
         self.hold_registrations(node, turn.now.saturating_add(RESTART_GRACE));
         effects.push(Effect::CloseSession { connection: asker.connection, reason: "goodbye".to_owned() });
     }
@@ -174,7 +174,7 @@ impl Relay {
         for (ask, asker) in self.asks.iter().filter_map(concerned).collect::<Vec<_>>() {
             self.asks.remove(&ask);
             let found =
-                if asker.connection == connection { "the session has ended" } else { "the target node has left" };
+                if asker.connection == connection { "the session has ended" } else { "the target node disconnected" };
             self.settle(asker, NodeResponse::Refused(absent(found)), effects);
         }
         self.waiting_end(connection, effects);
@@ -199,7 +199,7 @@ impl Relay {
         let dropped = self.connections.iter().filter(|(_, known)| known.drop_due(self.grace) <= turn.now);
         let dropped = dropped.map(|(connection, known)| (*connection, known.silence_max()));
         for (connection, silence) in dropped.collect::<Vec<_>>() {
-            let reason = format!("nothing came from the node for {} ms", silence.as_millis());
+            let reason = format!("received nothing from the node for {} ms", silence.as_millis());
             self.counters.dropped += 1;
             self.end(connection, &reason, effects);
             effects.push(Effect::CloseSession { connection, reason });
@@ -249,7 +249,7 @@ pub(super) fn policy_required() -> Refusal {
     Refusal::new(
         code::POLICY_REQUIRED,
         "policy snapshot is required: this relay has none yet",
-        "It gets one as soon as it reaches a control node: postroad relay show NAME",
+        "The relay gets a snapshot as soon as it reaches a control node. For details: postroad relay show NAME",
     )
 }
 

@@ -455,7 +455,7 @@ fn a_silent_node_is_dropped_and_its_tunnels_too() {
     let closed = RelayRequest::ChannelClosed {
         circuit: CircuitId(5),
         peer: TARGET,
-        reason: "nothing came from the node for 3500 ms".to_owned(),
+        reason: "received nothing from the node for 3500 ms".to_owned(),
     };
     assert!(effects.contains(&Effect::Notify { connection: 12, request: closed }));
     assert_eq!(codes(effects), [code::PEER_ABSENT]);

@@ -213,11 +213,11 @@ impl ResetCode {
             Self::TargetRefused => "the target did not accept the connection",
             Self::Revoked => "the link was deleted or changed",
             Self::Stopping => "the node is stopping",
-            Self::TooMany => "too many tunnels wait for admission",
-            Self::Withdrawn => "the consumer has withdrawn its tunnel",
+            Self::TooMany => "too many tunnels are waiting for admission",
+            Self::Withdrawn => "the consumer withdrew its tunnel",
             Self::NotConnected => "nothing was connected",
             Self::Closing => "the circuit is closing",
-            Self::NoLane => "the flow takes no lanes",
+            Self::NoLane => "the flow does not accept lanes",
         }
     }
 

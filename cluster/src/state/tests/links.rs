@@ -71,7 +71,7 @@ fn each_limit_of_links_is_named_when_it_is_passed() {
     let one_more = set(&[(3, "127.0.0.1:1")], &[], None);
     for (links, consumers, action, limit) in [
         (LINKS_MAX - 1, 1, link("new", wide(1, 60_000)), None),
-        (LINKS_MAX, 1, link("new", wide(1, 60_000)), Some(format!("at most {LINKS_MAX} links"))),
+        (LINKS_MAX, 1, link("new", wide(1, 60_000)), Some(format!("limit of {LINKS_MAX} links"))),
         (LINKS_MAX, 1, one_more.clone(), None),
         (0, 0, link("new", wide(CONSUMERS_PER_LINK_MAX, 1)), None),
         (1, CONSUMERS_PER_LINK_MAX, one_more.clone(), Some(format!("at most {CONSUMERS_PER_LINK_MAX} consumers"))),
