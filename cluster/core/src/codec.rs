@@ -142,11 +142,11 @@ impl fmt::Display for WireError {
         match self {
             Self::Empty { what } => write!(f, "expected a {what}, found no bytes"),
             Self::Newer { what, level } => {
-                write!(f, "the {what} has format level {level} and needs {}", level.releases())
+                write!(f, "the {what} has format level {level} and requires {}", level.releases())
             }
             Self::Version { what, found } => write!(f, "expected a {what}, found the first byte {found}"),
             Self::TooLong { what, bytes } => {
-                write!(f, "expected a {what}, found {bytes} bytes, at most {MESSAGE_BYTES_MAX} are read")
+                write!(f, "expected a {what}, found {bytes} bytes, which exceeds the limit of {MESSAGE_BYTES_MAX}")
             }
             Self::Malformed { what } => write!(f, "expected a {what}, found bytes that cannot be decoded"),
         }

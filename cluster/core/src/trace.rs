@@ -58,7 +58,7 @@ impl FromStr for TraceId {
         let shown: String = text.chars().take(40).collect();
         number
             .map(Self)
-            .ok_or_else(|| format!("{shown:?} is not a trace id: it has 16 hexadecimal digits, as messages show it"))
+            .ok_or_else(|| format!("{shown:?} is not a trace ID: expected 16 hexadecimal digits, as shown in messages"))
     }
 }
 

@@ -112,7 +112,7 @@ impl Drop for Member {
 fn stop_reason(fatal: &Fatal<Types>) -> String {
     match fatal {
         Fatal::Stopped => "it was shut down".to_owned(),
-        Fatal::Panicked => "it panicked; the node's log shows where".to_owned(),
+        Fatal::Panicked => "it panicked; see the node's log for details".to_owned(),
         Fatal::StorageError(error) => error.to_string(),
     }
 }
@@ -216,10 +216,10 @@ impl Consensus {
         let write = self.0.raft.client_write(Proposal { command: Box::new(command), trace, level });
         let unknown = |found: &str| Err(ProposeError::Unknown { found: found.to_owned() });
         match timeout(limits::RAFT_PROPOSE_TIMEOUT, write).await {
-            Err(_) => unknown("no majority of the control nodes accepted it in time"),
+            Err(_) => unknown("a quorum of control nodes did not accept it in time"),
             Ok(Ok(response)) => match response.data.0 {
                 Some(outcome) => Ok((response.log_id.index, outcome)),
-                None => unknown("another entry took its place"),
+                None => unknown("it was replaced by another log entry"),
             },
             Ok(Err(RaftError::APIError(ClientWriteError::ForwardToLeader(forward)))) => {
                 Err(ProposeError::NotLeader { leader: self.other_leader(forward.leader_id) })
@@ -260,7 +260,7 @@ impl Consensus {
         };
         match timeout(limits::RAFT_READ_TIMEOUT, reading).await {
             Ok(result) => result,
-            Err(_) => Err(ReadError::Timeout { waited_for: "a majority of the control nodes".to_owned() }),
+            Err(_) => Err(ReadError::Timeout { waited_for: "a quorum of control nodes".to_owned() }),
         }
     }
 
@@ -274,7 +274,7 @@ impl Consensus {
                 match network::request(transport, leader, &RaftRequest::ReadIndex, limits::RAFT_READ_TIMEOUT).await {
                     Ok(RaftResponse::ReadIndex { index }) => Ok(index),
                     Ok(_) => Err(ReadError::Timeout {
-                        waited_for: format!("the leader {leader}, whose answer did not match"),
+                        waited_for: format!("the leader {leader}, which sent an unexpected response"),
                     }),
                     Err(found) => Err(ReadError::Timeout { waited_for: format!("the leader {leader}: {found}") }),
                 }
@@ -290,7 +290,7 @@ impl Consensus {
                 Err(ReadError::NotLeader { leader: self.other_leader(forward.leader_id) })
             }
             Err(RaftError::APIError(LinearizableReadError::QuorumNotEnough(_))) => {
-                Err(ReadError::Timeout { waited_for: "a majority of the control nodes".to_owned() })
+                Err(ReadError::Timeout { waited_for: "a quorum of control nodes".to_owned() })
             }
             Err(RaftError::Fatal(fatal)) => Err(ReadError::Stopped { why: stop_reason(&fatal) }),
         }
@@ -391,7 +391,7 @@ impl Consensus {
     /// Stops the member. Everything that it has acknowledged is on disk.
     pub async fn shutdown(&self) {
         if let Err(error) = self.0.raft.shutdown().await {
-            tracing::error!(%error, "the control plane's member did not stop in order");
+            tracing::error!(%error, "the Raft member did not shut down cleanly");
         }
     }
 

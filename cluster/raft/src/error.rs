@@ -48,14 +48,14 @@ impl fmt::Display for ConsensusError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Store(error) => error.fmt(f),
-            Self::Options { found } => write!(f, "the options of the control plane are invalid: {found}"),
+            Self::Options { found } => write!(f, "the control plane options are invalid: {found}"),
             Self::Corrupt { found } => write!(
                 f,
-                "the control plane's log and state on this disk contradict each other: {found}. Remove this control \
-                 node from another one and join it again with an empty data directory"
+                "the control plane's log and state on this disk are inconsistent: {found}. Remove this control node \
+                 using another control node, then join it again with an empty data directory"
             ),
             Self::AlreadyFounded => {
-                f.write_str("this node belongs to a cluster already. Use another data directory for a new one")
+                f.write_str("this node already belongs to a cluster. Use a different data directory for a new cluster")
             }
             Self::Stopped { why } => stopped(f, why),
         }
@@ -108,13 +108,17 @@ impl fmt::Display for ProposeError {
             Self::NotLeader { leader } => not_leader(f, *leader),
             Self::Level(refusal) => write!(f, "{}. {}", refusal.message, refusal.hint),
             Self::Busy => {
-                write!(f, "{} changes wait for the control plane already. Try again later", limits::RAFT_PROPOSALS_MAX)
+                write!(
+                    f,
+                    "{} changes are already queued for the control plane. Try again later",
+                    limits::RAFT_PROPOSALS_MAX
+                )
             }
             Self::TooLarge { bytes } => {
                 let bytes_max = limits::RAFT_COMMAND_BYTES_MAX;
                 write!(
                     f,
-                    "the change has {bytes} bytes, at most {bytes_max} are accepted. Split it into smaller changes"
+                    "the change is {bytes} bytes, which exceeds the limit of {bytes_max}. Split it into smaller changes"
                 )
             }
             Self::Unknown { found } => unknown(f, found),
@@ -157,8 +161,8 @@ impl fmt::Display for ReadError {
             Self::NotLeader { leader } => not_leader(f, *leader),
             Self::Timeout { waited_for } => write!(
                 f,
-                "waited {} s for {waited_for} to be sure of the newest state. Check `postroad control list`, or \
-                 ask for the state as this node has it",
+                "timed out after {} s while confirming the latest state with {waited_for}. Check `postroad control \
+                 list`, or read this node's local copy of the state",
                 limits::RAFT_READ_TIMEOUT.as_secs()
             ),
             Self::Stopped { why } => stopped(f, why),
@@ -213,16 +217,16 @@ impl std::error::Error for ChangeError {}
 
 fn not_leader(f: &mut fmt::Formatter<'_>, leader: Option<NodeId>) -> fmt::Result {
     match leader {
-        Some(leader) => write!(f, "this control node is not the leader; {leader} is. Run the command there"),
+        Some(leader) => write!(f, "this control node is not the leader. Run the command on the leader, {leader}"),
         None => f.write_str(
-            "no control node leads with a majority now. An election takes a few seconds; check that more than \
-             half of the control nodes run and reach each other",
+            "the cluster currently has no leader with a quorum. An election takes a few seconds. Check that a majority \
+             of the control nodes are running and can reach each other",
         ),
     }
 }
 
 fn unknown(f: &mut fmt::Formatter<'_>, found: &str) -> fmt::Result {
-    write!(f, "the outcome is unknown: {found}. It may still take effect: check before you try again")
+    write!(f, "the outcome is unknown: {found}. The change may still take effect, so check before you try again")
 }
 
 fn stopped(f: &mut fmt::Formatter<'_>, why: &str) -> fmt::Result {

@@ -82,12 +82,12 @@ pub(crate) async fn request(
     let call = transport.call(to, codec::encode(message), deadline);
     let answer = match tokio::time::timeout(deadline, call).await {
         Ok(answer) => answer?,
-        Err(_) => return Err(format!("{to} did not answer within {} ms", deadline.as_millis())),
+        Err(_) => return Err(format!("{to} did not respond within {} ms", deadline.as_millis())),
     };
     match codec::decode(&answer) {
-        Ok(RaftResponse::Failed { code, message }) => Err(format!("{to} answers: {message} ({code})")),
+        Ok(RaftResponse::Failed { code, message }) => Err(format!("{to} returned an error: {message} ({code})")),
         Ok(answer) => Ok(answer),
-        Err(error) => Err(format!("the answer of {to} cannot be read: {error}")),
+        Err(error) => Err(format!("cannot decode the response from {to}: {error}")),
     }
 }
 
@@ -96,7 +96,7 @@ fn network(found: impl ToString) -> NetworkError<Types> {
 }
 
 fn unexpected(to: NodeId) -> NetworkError<Types> {
-    network(format!("{to} sent an answer that does not match the request"))
+    network(format!("{to} sent a response that does not match the request"))
 }
 
 impl From<RecordError> for RPCError<Types> {
@@ -160,7 +160,9 @@ impl MemberClient {
                 }
             }
             if retries > RAFT_CHUNK_RETRIES {
-                return Err(network(format!("{} lost its place in the snapshot too often", self.to)).into());
+                return Err(
+                    network(format!("the snapshot transfer to {} was restarted too many times", self.to)).into()
+                );
             }
         }
     }
@@ -194,7 +196,7 @@ impl RaftNetworkV2<Types> for MemberClient {
             }
             RaftResponse::Conflict if previous.is_some() => {
                 if previous <= self.acknowledged {
-                    tracing::warn!(node = %self.to, "a control node has lost entries that it had acknowledged");
+                    tracing::warn!(node = %self.to, "a control node lost entries that it had acknowledged");
                     self.peers.reversions.lock().insert(self.to, Instant::now());
                     self.acknowledged = None;
                 }

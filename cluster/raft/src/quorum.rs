@@ -46,12 +46,15 @@ impl MembershipView {
         if rest.is_empty() {
             return Err(Refusal::new(
                 code::CONTROL_LAST_VOTER,
-                format!("{node} is the only voting control node; without it there is no majority"),
+                format!("{node} is the only voting control node; the cluster would have no quorum without it"),
                 PROMOTE_ANOTHER,
             ));
         }
         self.check_now()?;
-        self.check_majority(&rest, "Bring the others back first, or remove one that is gone for good")
+        self.check_majority(
+            &rest,
+            "First bring the other control nodes back online, or remove one that is permanently lost",
+        )
     }
 
     /// Checks that `node` can become a voter.
@@ -65,23 +68,30 @@ impl MembershipView {
         if self.voters.len() >= CONTROL_VOTERS_MAX {
             return Err(Refusal::new(
                 code::CONTROL_TOO_MANY_VOTERS,
-                format!("there are {} voting control nodes, at most {CONTROL_VOTERS_MAX} may vote", self.voters.len()),
+                format!(
+                    "there are already {} voting control nodes, and the limit is {CONTROL_VOTERS_MAX}",
+                    self.voters.len()
+                ),
                 "Demote one first",
             ));
         }
         let lag = self.lag(node);
         if !self.live.contains(&node) || lag > RAFT_PROMOTE_LAG_MAX {
-            let found = if self.live.contains(&node) { format!("is {lag} entries behind") } else { "is silent".into() };
+            let found =
+                if self.live.contains(&node) { format!("is {lag} entries behind") } else { "is unreachable".into() };
             return Err(Refusal::new(
                 code::CONTROL_LEARNER_BEHIND,
-                format!("{node} {found}; with a vote it would hold up every decision"),
+                format!("{node} {found}; as a voter, it would delay every change"),
                 "Wait until `postroad control list` shows that it has caught up",
             ));
         }
         self.check_now()?;
         let mut voters = self.voters.clone();
         voters.insert(node);
-        self.check_majority(&voters, "Bring the unreachable control nodes back, or remove them, before adding another")
+        self.check_majority(
+            &voters,
+            "Bring the unreachable control nodes back online, or remove them, before adding another",
+        )
     }
 
     /// Checks that the group is below its member limit.
@@ -94,7 +104,7 @@ impl MembershipView {
         }
         Err(Refusal::new(
             code::CONTROL_TOO_MANY_MEMBERS,
-            format!("there are {members} control nodes, at most {} can be", 2 * CONTROL_VOTERS_MAX),
+            format!("there are already {members} control nodes, and the limit is {}", 2 * CONTROL_VOTERS_MAX),
             "Remove one first",
         ))
     }
@@ -105,8 +115,8 @@ impl MembershipView {
         others.min_by_key(|voter| (self.lag(*voter), *voter)).ok_or_else(|| {
             Refusal::new(
                 code::CONTROL_NO_SUCCESSOR,
-                format!("{} leads, and no other voting control node answers", self.me),
-                format!("Start another that is down, if there is one. {PROMOTE_ANOTHER}"),
+                format!("{} is the leader, and no other voting control node is reachable", self.me),
+                format!("If another control node is down, start it. {PROMOTE_ANOTHER}"),
             )
         })
     }
@@ -120,8 +130,12 @@ impl MembershipView {
         }
         Err(Refusal::new(
             code::CONTROL_NO_QUORUM,
-            format!("of {} voting control nodes {live} answer, and {majority} must", self.voters.len()),
-            "Bring the unreachable control nodes back first",
+            format!(
+                "the cluster has no quorum: {live} of {} voting control nodes are reachable, and {majority} are \
+                 required",
+                self.voters.len()
+            ),
+            "Bring the unreachable control nodes back online first",
         ))
     }
 
@@ -135,7 +149,8 @@ impl MembershipView {
         Err(Refusal::new(
             code::QUORUM_WOULD_BE_LOST,
             format!(
-                "of the {} voting control nodes there would then be, {majority} must answer and {live} do; silent: {}",
+                "the cluster would lose quorum: {live} of {} voting control nodes would be reachable, and {majority} \
+                 are required; unreachable: {}",
                 voters.len(),
                 silent.join(", ")
             ),
@@ -148,7 +163,7 @@ fn not_a_member(node: NodeId) -> Refusal {
     Refusal::new(
         code::CONTROL_NOT_A_MEMBER,
         format!("{node} is not a member of the control plane"),
-        "See the members: postroad control list",
+        "List the members: postroad control list",
     )
 }
 

@@ -52,7 +52,7 @@ impl StoppedMember {
         let mut member = Self { me, log, store, state, last, membership };
         member.apply_log()?;
         if member.state.cluster.is_none() {
-            return Err(corrupt("this control node has not received the log of its group yet"));
+            return Err(corrupt("this control node has not received the Raft log yet"));
         }
         Ok(member)
     }

@@ -197,12 +197,13 @@ impl FrozenState {
         let bytes = codec::encode(&*self.state);
         if bytes.len() > RAFT_SNAPSHOT_BYTES_MAX {
             return Err(invalid(format!(
-                "the state has {} bytes, a snapshot holds {RAFT_SNAPSHOT_BYTES_MAX}: remove links, tokens or nodes",
+                "the state is {} bytes, which exceeds the snapshot limit of {RAFT_SNAPSHOT_BYTES_MAX}: remove links, \
+                 tokens or nodes",
                 bytes.len()
             )));
         }
         codec::decode::<ClusterState>(&bytes)
-            .map_err(|error| invalid(format!("the agreed state cannot be stored: {error}")))?;
+            .map_err(|error| invalid(format!("cannot store the cluster state: {error}")))?;
         Ok(bytes)
     }
 }
@@ -251,7 +252,8 @@ impl RaftStateMachine<Types> for StateMachine {
     async fn try_create_snapshot_builder(&mut self, force: bool) -> Option<FrozenState> {
         let view = self.view();
         if !force && let Err(error) = view.bytes() {
-            tracing::error!(code = "CONTROL_STATE_TOO_LARGE", %error, "no snapshot is made, and the log grows");
+            tracing::error!(code = "CONTROL_STATE_TOO_LARGE", %error, "cannot create a snapshot, so the log keeps \
+                growing");
             return None;
         }
         Some(view)
@@ -263,10 +265,10 @@ impl RaftStateMachine<Types> for StateMachine {
 
     async fn install_snapshot(&mut self, meta: &Meta, data: Vec<u8>) -> io::Result<()> {
         let (Some(record), Some(last)) = (types::meta_record(meta), meta.last_log_id) else {
-            return Err(invalid("a snapshot of nothing was to be installed".to_owned()));
+            return Err(invalid("cannot install an empty snapshot".to_owned()));
         };
         let state: ClusterState =
-            codec::decode(&data).map_err(|error| invalid(format!("the state's snapshot cannot be read: {error}")))?;
+            codec::decode(&data).map_err(|error| invalid(format!("cannot read the state snapshot: {error}")))?;
         self.0.store.raise_level(state.level).map_err(failed)?;
         let mut saved = self.0.saved.lock().await;
         if saved.is_none_or(|saved| saved < record.last) {

@@ -42,7 +42,7 @@ impl FailureLatch {
         let first = self.first.get_or_init(|| {
             // A full disk fails again on every retry, so the callers decide when to log it.
             if !error.is_full() {
-                tracing::error!(file = self.file, code = %error.code(), %error, "the store is closed after a failure");
+                tracing::error!(file = self.file, code = %error.code(), %error, "the store was closed after a failure");
             }
             error
         });
@@ -62,7 +62,7 @@ impl FailureLatch {
 fn tail(error: &StoreError) -> String {
     match error {
         StoreError::Disk { tried, found, .. } | StoreError::Full { tried, found, .. } => {
-            format!("tried to {tried}, but: {found}")
+            format!("cannot {tried}: {found}")
         }
         StoreError::Corrupt { found, .. } => found.clone(),
         other => other.to_string(),

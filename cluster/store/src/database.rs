@@ -96,7 +96,7 @@ impl Database {
         let name = kind.file();
         let failed = |tried| move |error| StoreError::disk(name, tried, &error);
         let not_synced = |error: std::io::Error| StoreError::sync(name, "sync the header", &error);
-        file.set_len(SECTOR_BYTES as u64).map_err(failed("cut the new file"))?;
+        file.set_len(SECTOR_BYTES as u64).map_err(failed("truncate the new file"))?;
         file.write(0, &header(kind, Header::Begun)).map_err(failed("write the header"))?;
         file.sync().map_err(not_synced)?;
         let database = Self::attach_redb(file, kind, Level::FIRST, false)?;
@@ -111,7 +111,7 @@ impl Database {
         let len = file.len().map_err(|error| StoreError::disk(name, "read the length", &error))?;
         // redb would treat an empty remainder as a new database.
         if len <= HEADER_BYTES {
-            return Err(StoreError::Corrupt { file: name, found: format!("cut off after {len} bytes") });
+            return Err(StoreError::Corrupt { file: name, found: format!("truncated after {len} bytes") });
         }
         Self::attach_redb(file, kind, level, true)
     }
@@ -185,7 +185,7 @@ impl Database {
 
     /// Opens a read transaction on the committed data, for use with [`Database::read`].
     pub(crate) fn begin_read(&self) -> Result<ReadTransaction, StoreError> {
-        guard(&self.latch, "begin to read", || Ok(self.redb.begin_read()?))
+        guard(&self.latch, "start a read transaction", || Ok(self.redb.begin_read()?))
     }
 
     /// Runs `act` in the read transaction `view`.
@@ -226,7 +226,7 @@ fn guard<T>(
                 .map(String::as_str)
                 .or_else(|| panic.downcast_ref::<&str>().copied())
                 .unwrap_or("no message");
-            StoreError::Corrupt { file, found: format!("tried to {tried}, and the database panicked: {text}") }
+            StoreError::Corrupt { file, found: format!("the database panicked while trying to {tried}: {text}") }
         }
     };
     Err(latch.close(error))
@@ -269,14 +269,14 @@ fn read_header(file: &dyn DiskFile, kind: Kind, reads: Level) -> Result<Header, 
     }
     let format = u32::from_le_bytes([sector[16], sector[17], sector[18], sector[19]]);
     let Some(level) = u8::try_from(format).ok().map(Level).filter(|level| *level >= Level::FIRST) else {
-        return foreign(format!("its format is {format}, which is no format level"));
+        return foreign(format!("its format level {format} is invalid"));
     };
     if level > reads {
         let release = cleaned(String::from_utf8_lossy(&sector[RELEASE_AT]).trim_end_matches('\0'), RELEASE_AT.len());
         return Err(StoreError::Newer { file: name, level, release: (!release.is_empty()).then_some(release) });
     }
     if sector[20] != kind as u8 {
-        return foreign("it is a different one of a node's databases".to_owned());
+        return foreign("it is one of the node's other databases".to_owned());
     }
     Ok(if sector[21] == 1 { Header::Made(level) } else { Header::Begun })
 }

@@ -104,22 +104,21 @@ impl fmt::Display for StoreError {
         match self {
             Self::Disk { file, tried, found } => write!(
                 f,
-                "{file}: tried to {tried}, but: {found}; check that the disk of the data directory is healthy and has \
-                 room, then start the node again"
+                "{file}: cannot {tried}: {found}; check that the data directory's disk is healthy and has free space, \
+                 then restart the node"
             ),
             Self::Full { file, tried, found } => {
-                write!(f, "{file}: tried to {tried}, but: {found}; make room on the disk of the data directory")
+                write!(f, "{file}: cannot {tried}: {found}; free up space on the data directory's disk")
             }
             // The cause comes last, where `shortened` preserves it.
             Self::Closed { file, reason } => write!(
                 f,
-                "{file}: closed after a failure, so nothing more is written or read; start the node again once the \
-                 cause is fixed: {reason}"
+                "{file}: closed for reads and writes after a failure; fix the cause, then restart the node: {reason}"
             ),
             Self::Corrupt { file, found } => write!(
                 f,
                 "{file}: damaged: {found}; keep a copy of the data directory, then remove the node from the cluster \
-                 and join it again with an empty one"
+                 and join it again with an empty data directory"
             ),
             Self::Foreign { file, found } => write!(
                 f,
@@ -131,25 +130,25 @@ impl fmt::Display for StoreError {
                     release.as_ref().map_or_else(|| level.releases(), |release| format!("release {release} or later"));
                 write!(
                     f,
-                    "{file}: has format level {level}, which this program does not read; the data is intact and was not \
+                    "{file}: has format level {level}, which this binary cannot read; the data is intact and was not \
                      changed; start the node with {needs}"
                 )
             }
             Self::Missing { file } => write!(
                 f,
-                "{file}: gone, while the node's other files are there; put it back, or remove the node from the \
+                "{file}: missing, although the node's other files exist; put it back, or remove the node from the \
                  cluster and join it again with an empty data directory"
             ),
             Self::Busy { file } => {
-                write!(f, "{file}: the disk does not keep up and the queue is full; try again in a second")
+                write!(f, "{file}: the write queue is full because the disk is too slow; try again in a second")
             }
             Self::TooLarge { what, bytes, bytes_max } => {
-                write!(f, "a {what} of {bytes} bytes is larger than the bound of {bytes_max}; make it smaller")
+                write!(f, "a {what} of {bytes} bytes exceeds the limit of {bytes_max}; make it smaller")
             }
             Self::OutOfOrder { expected, found } => write!(
                 f,
-                "the next entry of the log is {expected}, but entry {found} was given; entries are appended without \
-                 gaps, after those in their place were truncated"
+                "expected log entry {expected}, but got entry {found}; entries must be appended without gaps, after \
+                 truncating any entries that they replace"
             ),
         }
     }
@@ -165,7 +164,7 @@ mod tests {
 
     #[test]
     fn a_closed_database_shows_its_cause_in_a_shortened_reason() {
-        let reason = "tried to write, but: No space left on device (os error 28)".to_owned();
+        let reason = "cannot write: No space left on device (os error 28)".to_owned();
         let error = StoreError::Closed { file: "log.redb", reason };
         let restarts = "gave up after 5 restarts in 60 s: ".repeat(4);
         let shown = shortened(&format!("{restarts}{error}"), REASON_BYTES_MAX);

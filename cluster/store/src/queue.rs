@@ -166,7 +166,7 @@ impl<C: Committer> Queue<C> {
 
     fn stalled(&self) -> StoreError {
         let latch = self.committer().latch();
-        let found = format!("it took longer than {} s", limits::STORE_TIMEOUT.as_secs());
+        let found = format!("timed out after {} s", limits::STORE_TIMEOUT.as_secs());
         latch.close(StoreError::Disk { file: latch.file(), tried: "commit", found })
     }
 }

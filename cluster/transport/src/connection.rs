@@ -185,7 +185,7 @@ impl fmt::Debug for Connection {
 
 impl Drop for Inner {
     fn drop(&mut self) {
-        self.core.close(CloseCode::Done.as_str(), CloseCode::Done, "not needed any more");
+        self.core.close(CloseCode::Done.as_str(), CloseCode::Done, "no longer needed");
     }
 }
 

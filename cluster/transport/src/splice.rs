@@ -87,7 +87,7 @@ impl fmt::Display for SpliceEnd {
             Self::Finished => f.write_str("both sides ended"),
             Self::Reset(side, kind) => write!(f, "the {side}'s connection was reset ({kind})"),
             Self::Silent(side, duration) => {
-                write!(f, "the other side had ended, and the {side} was silent for {} s", duration.as_secs())
+                write!(f, "the other side had closed, and the {side} sent nothing for {} s", duration.as_secs())
             }
             Self::Unanswered(side, duration) => {
                 write!(f, "the {side}'s host acknowledged nothing for {} s", duration.as_secs())

@@ -100,7 +100,7 @@ impl OpenError {
 impl fmt::Display for OpenError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
-            Self::SessionUnknown => "channel not opened: a session of it has ended; open it again once both are up",
+            Self::SessionUnknown => "channel not opened: one of its sessions has ended; open it again once both are up",
             Self::TokenTaken => "channel not opened: its token is in use; choose another",
             Self::TooManyChannels => "channel not opened: the session has 4,096 channels; close some first",
         })

@@ -107,7 +107,7 @@ impl Anchors {
         let issuer = read::issuer(&record.certificate)?;
         self.check_cluster(&issuer.cluster)?;
         if issuer.node != node {
-            let reason = "it is another control node's";
+            let reason = "it belongs to another control node";
             return Err(TrustError::CertificateMalformed { position: ChainPosition::Issuer, reason });
         }
         issuer.validity.check(ChainPosition::Issuer, wall)?;
@@ -199,7 +199,7 @@ const fn classify(error: &webpki::Error) -> Option<TrustError> {
         Error::RequiredEkuNotFoundContext(_) => TrustError::CertificateUsage { position: ChainPosition::Leaf },
         _ => TrustError::CertificateMalformed {
             position: ChainPosition::Leaf,
-            reason: "the check of its path refuses its form",
+            reason: "path validation rejected its format",
         },
     })
 }

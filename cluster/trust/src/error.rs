@@ -194,27 +194,27 @@ impl fmt::Display for TrustError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::ChainLength { found } => {
-                write!(f, "the peer sent {found} certificates; 1 to {CERTIFICATE_CHAIN_MAX} are read")
+                write!(f, "the peer sent {found} certificates; expected 1 to {CERTIFICATE_CHAIN_MAX}")
             }
             Self::CertificateTooLarge { bytes } => {
-                write!(f, "a certificate of {bytes} bytes was not read: {CERTIFICATE_BYTES_MAX} at most")
+                write!(f, "a certificate of {bytes} bytes exceeds the limit of {CERTIFICATE_BYTES_MAX}")
             }
             Self::CertificateMalformed { position, reason } => {
                 write!(f, "{position} cannot be used: {reason}; join the node again")
             }
             Self::CertificateExpired { position, expired, wall } => write!(
                 f,
-                "{position} expired at {}, and it is {}: renew it, join the node again, or correct the clock",
+                "{position} expired at {} (now {}): renew it, join the node again, or correct the clock",
                 Utc(*expired),
                 Utc(*wall)
             ),
             Self::CertificateNotYetValid { position, starts, wall } => {
-                write!(f, "{position} is valid from {}, and it is {}: check the clocks", Utc(*starts), Utc(*wall))
+                write!(f, "{position} is not valid until {} (now {}): check the clocks", Utc(*starts), Utc(*wall))
             }
             Self::CertificateForeign { found, expected } if found == expected => write!(
                 f,
-                "the certificate names cluster {found}, but none of its authorities has issued it: \
-                 it is another cluster of that name, or was altered"
+                "the certificate is for cluster {found}, but was not issued by any of its authorities: it belongs to \
+                 another cluster with the same name, or was altered"
             ),
             Self::CertificateForeign { found, expected } => {
                 write!(f, "the certificate belongs to cluster {found}, not {expected}: check the address")
@@ -222,23 +222,23 @@ impl fmt::Display for TrustError {
             Self::CertificateRevoked(node) => {
                 write!(f, "the node {node}{WAS_REVOKED}; if that was a mistake, join the node again")
             }
-            Self::CertificatePathTooLong => {
-                f.write_str("the chain has an issuer issued by another issuer; only the authority certifies issuers")
-            }
+            Self::CertificatePathTooLong => f.write_str(
+                "the chain has an issuer certified by another issuer; only the authority can certify issuers",
+            ),
             Self::CertificateIssuerFlag { position: ChainPosition::Leaf } => {
-                f.write_str("the node's certificate claims to be an issuer's; a node must present a node certificate")
+                f.write_str("the node presented an issuer certificate instead of a node certificate")
             }
             Self::CertificateIssuerFlag { position } => {
-                write!(f, "{position} does not allow its key to issue certificates; the chain is refused")
+                write!(f, "the chain was rejected because {position} does not allow its key to issue certificates")
             }
             Self::CertificateUsage { position } => {
-                write!(f, "{position} is for other uses than Postroad's; the chain is refused")
+                write!(f, "the chain was rejected because {position} is not intended for Postroad")
             }
             Self::CertificateNameConstraint { position } => {
-                write!(f, "{position} is not limited to the names of its own cluster; the chain is refused")
+                write!(f, "the chain was rejected because {position} is not restricted to its own cluster's names")
             }
             Self::RoleMissing { node, needed, found } => {
-                write!(f, "{node} may not do this: it needs the role {needed} and has ")?;
+                write!(f, "{node} is not allowed to do this: it needs the role {needed}, but has ")?;
                 let mut separator = "";
                 for role in found {
                     write!(f, "{separator}{role}")?;
@@ -248,38 +248,37 @@ impl fmt::Display for TrustError {
             }
             Self::FingerprintMismatch { expected } => write!(
                 f,
-                "the server showed no authority with the fingerprint {expected}: it is another cluster, or an \
-                 attacker intercepts the connection; compare the fingerprint with that of \
+                "the server did not present an authority with the fingerprint {expected}: it belongs to another \
+                 cluster, or an attacker is intercepting the connection; compare the fingerprint with the output of \
                  `postroad status --verbose` on a control node"
             ),
-            Self::HexMalformed { noun, digits } => write!(f, "this is not a valid {noun}: {digits} hexadecimal digits"),
-            Self::SignatureInvalid => f.write_str("the signature does not match the content, which was altered"),
+            Self::HexMalformed { noun, digits } => {
+                write!(f, "this is not a valid {noun}: expected {digits} hexadecimal digits")
+            }
+            Self::SignatureInvalid => f.write_str("the content was altered: its signature does not match"),
             Self::SignerUnknown { signer } => {
-                write!(f, "signed by {signer} with a key that may not sign this; nothing was changed")
+                write!(f, "signed by {signer} with a key that is not allowed to sign this; nothing was changed")
             }
             Self::ContentMalformed { what } => {
-                write!(
-                    f,
-                    "a {what} has a valid signature but cannot be read: update this node to the control nodes' release"
-                )
+                write!(f, "cannot read a validly signed {what}: update this node to the control nodes' release")
             }
             Self::ContentMismatch => {
-                f.write_str("the content of a snapshot is not the one that was signed; it is requested again, complete")
+                f.write_str("a snapshot's content does not match its signature; requesting the full snapshot again")
             }
-            Self::TokenMalformed { reason } => write!(f, "this is not a join token: {reason}; copy all of it again"),
-            Self::TokenProofInvalid => f.write_str("the joiner does not know the token's secret; nothing was issued"),
-            Self::AuthorityPassphrase => {
-                f.write_str("the passphrase does not open the authority's file; nothing was changed, try again")
+            Self::TokenMalformed { reason } => {
+                write!(f, "this is not a valid join token: {reason}; copy the entire token again")
             }
+            Self::TokenProofInvalid => f.write_str("the token's secret is wrong; no certificate was issued"),
+            Self::AuthorityPassphrase => f.write_str("wrong passphrase for the authority file; nothing was changed"),
             Self::AuthorityFileDamaged { reason } => {
-                write!(f, "the authority's file is damaged: {reason}; use another copy of it")
+                write!(f, "the authority file is damaged: {reason}; use another copy")
             }
             Self::AuthorityFileForeign => f.write_str(
-                "this is not an authority's file: use the file that `postroad init` wrote, beginning with \
-                 -----BEGIN POSTROAD AUTHORITY-----",
+                "this is not an authority file: use the file that `postroad init` wrote, which starts with -----BEGIN \
+                 POSTROAD AUTHORITY-----",
             ),
             Self::AuthorityFileVersion { found } => {
-                write!(f, "the authority's file has version {found:?}, and this release reads 1: use a newer release")
+                write!(f, "the authority file has version {found:?}, but this release reads 1: use a newer release")
             }
             Self::IssuerKeyMismatch => {
                 f.write_str("the issuing key does not match its certificate: promote the control node again")
@@ -322,12 +321,12 @@ mod tests {
         };
         assert_eq!(
             expired.to_string(),
-            "the node's certificate expired at 2026-01-02 03:04 UTC, and it is a time after the year 9999: renew \
-             it, join the node again, or correct the clock"
+            "the node's certificate expired at 2026-01-02 03:04 UTC (now a time after the year 9999): renew it, \
+             join the node again, or correct the clock"
         );
         let role =
             TrustError::RoleMissing { node: NodeId(7), needed: Role::Control, found: [Role::Relay, Role::Node].into() };
-        assert_eq!(role.to_string(), "n7 may not do this: it needs the role control and has relay, node");
+        assert_eq!(role.to_string(), "n7 is not allowed to do this: it needs the role control, but has relay, node");
         assert_eq!(role.code().as_str(), "ROLE_MISSING");
     }
 }

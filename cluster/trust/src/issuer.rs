@@ -91,7 +91,9 @@ impl Issuer {
     ) -> Result<Vec<Vec<u8>>, TrustError> {
         let roles = certifiable_roles(&subject.roles, subject.node, self.node);
         if roles.is_empty() {
-            return Err(TrustError::SubjectInvalid { reason: "a certificate needs a role that this issuer may give" });
+            return Err(TrustError::SubjectInvalid {
+                reason: "a certificate needs a role that this issuer is allowed to grant",
+            });
         }
         if subject.lifetime < Duration::from_secs(1) {
             return Err(TrustError::SubjectInvalid { reason: "a certificate must be valid for at least a second" });

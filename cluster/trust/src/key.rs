@@ -295,7 +295,7 @@ mod tests {
         assert_eq!(serde_json::from_str::<PublicKey>(&format!("\"{}\"", PUBLIC.to_uppercase())).unwrap(), key);
         for bad in ["", &PUBLIC[1..], &PUBLIC.replace('3', "g"), &format!("{PUBLIC}00"), &"é".repeat(32)] {
             let error = bad.parse::<Fingerprint>().unwrap_err();
-            assert_eq!(error.to_string(), "this is not a valid fingerprint: 64 hexadecimal digits", "{bad}");
+            assert_eq!(error.to_string(), "this is not a valid fingerprint: expected 64 hexadecimal digits", "{bad}");
         }
     }
 }

@@ -39,7 +39,7 @@ impl JoinSecret {
     pub fn parse(text: &str) -> Result<Self, TrustError> {
         let malformed = |reason| TrustError::TokenMalformed { reason };
         let text = Zeroizing::new(text.trim().to_ascii_lowercase());
-        let digits = text.strip_prefix(PREFIX).ok_or(malformed("it does not begin with prt1-"))?;
+        let digits = text.strip_prefix(PREFIX).ok_or(malformed("it does not start with prt1-"))?;
         if digits.len() != TEXT_DIGITS {
             return Err(malformed("it has the wrong length"));
         }
@@ -47,7 +47,7 @@ impl JoinSecret {
             .decode(digits.as_bytes())
             .map(Zeroizing::new)
             .map_err(|_| malformed("it has an invalid character"))?;
-        let typo = malformed("its checksum does not match, so some character is wrong");
+        let typo = malformed("its checksum does not match, so it contains a typo");
         let (secret, checksum) = bytes.split_first_chunk::<SECRET_BYTES>().ok_or(typo.clone())?;
         let secret = Self(Zeroizing::new(*secret));
         if secret.checksum() == checksum { Ok(secret) } else { Err(typo) }

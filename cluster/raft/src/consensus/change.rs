@@ -21,7 +21,7 @@ type Changes = ChangeMembers<u64, BasicNode>;
 fn in_progress() -> ChangeError {
     ChangeError::Refused(Refusal::new(
         code::CONTROL_CHANGE_IN_PROGRESS,
-        "another change of the control plane is under way",
+        "another control plane membership change is in progress",
         "Try again in a few seconds",
     ))
 }
@@ -32,8 +32,8 @@ fn refused(error: ChangeMembershipError<openraft::alias::CommittedLeaderIdOf<Typ
         ChangeMembershipError::InProgress(_) | ChangeMembershipError::UncommittedLeaderLog(_) => in_progress(),
         error => ChangeError::Refused(Refusal::new(
             code::CONTROL_CHANGE_REFUSED,
-            format!("the control plane did not accept the change: {error}"),
-            "See the members: postroad control list",
+            format!("the control plane rejected the change: {error}"),
+            "List the members: postroad control list",
         )),
     }
 }
@@ -108,9 +108,9 @@ impl Consensus {
         match taken {
             Ok(Some(now)) => other(now.leader).ok_or(ChangeError::NotLeader { leader: None }),
             Ok(None) => Err(ChangeError::Stopped { why: "it was shut down".to_owned() }),
-            Err(_) => {
-                Err(ChangeError::Unknown { found: format!("{successor} was asked to lead and has not done so yet") })
-            }
+            Err(_) => Err(ChangeError::Unknown {
+                found: format!("{successor} was asked to take over as leader but has not done so yet"),
+            }),
         }
     }
 
@@ -138,7 +138,7 @@ impl Consensus {
     pub(super) async fn complete_change(&self) {
         let Ok(_changing) = self.0.changing.try_lock() else { return };
         if let Err(error) = self.complete().await {
-            tracing::warn!(code = %error.code(), %error, "a half-done change of the control plane is not completed yet");
+            tracing::warn!(code = %error.code(), %error, "cannot complete an interrupted membership change yet");
         }
     }
 
@@ -172,7 +172,7 @@ impl Consensus {
                 error => ChangeError::Unknown { found: error.to_string() },
             }),
             Err(_) => {
-                Err(ChangeError::Unknown { found: "no majority of the control nodes accepted it in time".to_owned() })
+                Err(ChangeError::Unknown { found: "a quorum of control nodes did not accept it in time".to_owned() })
             }
         }
     }

@@ -87,14 +87,14 @@ impl Consensus {
             Err(error) => Err(Failure { code: "RAFT_MESSAGE_UNREADABLE", message: error.to_string() }),
         };
         codec::encode(&answer.unwrap_or_else(|failure| {
-            tracing::debug!(%from, code = failure.code, message = failure.message, "Raft message refused");
+            tracing::debug!(%from, code = failure.code, message = failure.message, "Raft message rejected");
             RaftResponse::Failed { code: failure.code.to_owned(), message: failure.message }
         }))
     }
 
     async fn answer(&self, from: NodeId, message: RaftRequest) -> Result<RaftResponse, Failure> {
         if from == self.0.me {
-            return Err(Failure::refused("a member sends itself no messages"));
+            return Err(Failure::refused("a member cannot send messages to itself"));
         }
         match message {
             RaftRequest::Append { vote, previous, entries, committed } => {
@@ -204,7 +204,8 @@ impl Consensus {
             .find(|entry| matches!(&entry.payload, EntryPayload::Normal(proposal) if proposal.command.at > limit));
         let mut known = self.0.clock_ahead.lock().unwrap_or_else(PoisonError::into_inner);
         if ahead.is_some() {
-            tracing::warn!(%leader, "the leader's clock is more than an hour ahead of this node's: its entries are refused");
+            tracing::warn!(%leader, "rejecting the leader's entries because its clock is more than an hour ahead of \
+                this node's");
             *known = Some((leader, Instant::now()));
         } else if !request.entries.is_empty() && known.is_some_and(|(node, _)| node == leader) {
             *known = None;
@@ -242,7 +243,8 @@ impl Consensus {
                 self.0.log.entry_at(claim.index)?.map(|entry| entry.log_id)
             };
             if known.is_some_and(|known| known != claim) {
-                let found = format!("entry {} of term {} contradicts what is applied", claim.index, claim.leader_id);
+                let found =
+                    format!("entry {} of term {} conflicts with an applied entry", claim.index, claim.leader_id);
                 tracing::error!(
                     code = "RAFT_CONTRADICTS_APPLIED",
                     found,

@@ -104,13 +104,13 @@ impl Committer for NodeCommitter {
         match &written {
             Err(error) if error.is_full() => {
                 if !failed_before {
-                    tracing::error!(%error, "the disk is full; writes are kept until there is room");
+                    tracing::error!(%error, "the disk is full; writes are queued until there is free space");
                 }
                 unwritten.extend(puts.into_iter().map(|put| ((put.table, put.key.clone()), put.clone())));
             }
             _ => {
                 if failed_before && written.is_ok() {
-                    tracing::info!("the disk has room again, and everything is stored");
+                    tracing::info!("the disk has free space again, and all queued writes are stored");
                 }
                 unwritten.clear();
                 drop(unwritten);

@@ -150,7 +150,7 @@ fn a_file_that_claims_to_be_complete_but_has_no_tables_is_refused() {
     bytes.truncate(crate::backend::HEADER_BYTES as usize);
     disk.set_bytes("node.redb", bytes);
     let error = Databases::open(&disk, WriteMode::Inline).unwrap_err();
-    assert_eq!(error.to_string().split(';').next(), Some("node.redb: damaged: cut off after 4096 bytes"));
+    assert_eq!(error.to_string().split(';').next(), Some("node.redb: damaged: truncated after 4096 bytes"));
 }
 
 #[test]

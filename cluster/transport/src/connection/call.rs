@@ -60,12 +60,12 @@ impl fmt::Display for CallError {
         write!(f, "sent {} a {}: ", self.peer, self.request)?;
         match &self.failure {
             CallFailure::TimedOut(after) => {
-                write!(f, "no answer within {} ms; it may still act on it", after.as_millis())
+                write!(f, "no response within {} ms; the request may still be processed", after.as_millis())
             }
-            CallFailure::Busy => f.write_str("not sent, too many requests wait for its answers; try again"),
+            CallFailure::Busy => f.write_str("not sent because too many requests to this peer are pending; try again"),
             CallFailure::Closed(closed) => write!(f, "the connection was {closed}"),
             CallFailure::Malformed(what) => write!(f, "{what}; one of the two nodes may need an update"),
-            CallFailure::Failed => f.write_str("it failed on the request; see its log"),
+            CallFailure::Failed => f.write_str("the peer failed to handle the request; see its log"),
         }
     }
 }
@@ -75,8 +75,8 @@ impl std::error::Error for CallError {}
 impl CallFailure {
     fn of(error: FrameError, connection: &Connection) -> Self {
         match error {
-            FrameError::Short => Self::Malformed("the answer was cut short".to_owned()),
-            FrameError::TooLong(bytes) => Self::Malformed(format!("a message of {bytes} bytes is more than is read")),
+            FrameError::Short => Self::Malformed("the response was truncated".to_owned()),
+            FrameError::TooLong(bytes) => Self::Malformed(format!("a message of {bytes} bytes exceeds the size limit")),
             FrameError::GivenUp(code) if code == StreamCode::Malformed.number() => {
                 Self::Malformed("the peer could not decode the request".to_owned())
             }

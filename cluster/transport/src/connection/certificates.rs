@@ -154,7 +154,7 @@ impl CertificateMonitor {
             self.extend(chain);
         }
         if self.checked.expires <= expired {
-            let reason = "the certificate has expired and no newer one was proven; renew it, then connect again";
+            let reason = "the certificate has expired and no newer one was presented; renew it, then reconnect";
             self.core.close("CERTIFICATE_EXPIRED", CloseCode::CertificateExpired, reason);
         }
     }
@@ -196,7 +196,7 @@ impl CertificateMonitor {
             self.core.close(
                 error.code().as_str(),
                 CloseCode::Refused,
-                &format!("a renewed certificate was not proven: {error}"),
+                &format!("cannot verify a renewed certificate: {error}"),
             );
         } else {
             count(&self.core.counters.proofs);

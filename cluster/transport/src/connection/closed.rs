@@ -88,13 +88,11 @@ impl CloseReason {
             ConnectionError::TransportError(error) => {
                 Self::read(ClosedBy::Network, error.reason.as_bytes(), transport_error_name(error.code))
             }
-            ConnectionError::TimedOut => Self::network("SILENT", "the peer has fallen silent"),
-            ConnectionError::Reset => {
-                Self::network("PEER_RESTARTED", "the peer does not know this connection any more")
-            }
-            ConnectionError::LocallyClosed => Self::here(CloseCode::Done.as_str(), "this end has closed it"),
+            ConnectionError::TimedOut => Self::network("SILENT", "the peer stopped responding"),
+            ConnectionError::Reset => Self::network("PEER_RESTARTED", "the peer no longer recognizes this connection"),
+            ConnectionError::LocallyClosed => Self::here(CloseCode::Done.as_str(), "this node closed it"),
             ConnectionError::VersionMismatch => {
-                Self::network("VERSION", "the peer and this release have no version of QUIC in common")
+                Self::network("VERSION", "the peer and this release have no QUIC version in common")
             }
             ConnectionError::CidsExhausted => Self::network("BUSY", "this endpoint has too many connections"),
         }
@@ -116,7 +114,7 @@ impl CloseReason {
         let own = text.strip_prefix("unexpected error: ").unwrap_or(&text);
         match own.split_once(": ") {
             Some((code, reason)) if is_code(code) => Self { by, code: code.to_owned(), reason: reason.to_owned() },
-            _ if text.is_empty() => Self { by, code: otherwise.to_owned(), reason: "it gave no reason".to_owned() },
+            _ if text.is_empty() => Self { by, code: otherwise.to_owned(), reason: "no reason given".to_owned() },
             _ => Self { by, code: otherwise.to_owned(), reason: text },
         }
     }
@@ -160,7 +158,7 @@ mod tests {
             (b"STOPPING: n1 stops", "STOPPING", "n1 stops"),
             (b"unexpected error: CERTIFICATE_EXPIRED: it ended", "CERTIFICATE_EXPIRED", "it ended"),
             (b"received fatal alert: BadCertificate", "TLS", "received fatal alert: BadCertificate"),
-            (b"", "TLS", "it gave no reason"),
+            (b"", "TLS", "no reason given"),
             (b"A\x1b[31m: \n", "TLS", "A [31m:  "),
             (b"\xff\xfe", "TLS", "\u{fffd}\u{fffd}"),
         ];

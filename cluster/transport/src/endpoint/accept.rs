@@ -134,12 +134,12 @@ async fn greet(half_open: HalfOpen, incoming: Incoming, accepted: mpsc::Sender<I
     let outcome = tokio::select! {
         biased;
         outcome = shake(shared, incoming, &accepted) => outcome,
-        () = deadline => Err(("TIMED_OUT".to_owned(), "the handshake was not finished in time".to_owned())),
+        () = deadline => Err(("TIMED_OUT".to_owned(), "the handshake timed out".to_owned())),
     };
     match outcome {
         Ok(()) => shared.count(|counts| counts.accepted += 1),
         Err((code, reason)) => {
-            tracing::debug!(%from, code, reason, "a handshake was refused or failed");
+            tracing::debug!(%from, code, reason, "a handshake was rejected or failed");
             shared.count_refusal(&code);
         }
     }
@@ -163,7 +163,7 @@ async fn shake(
             let Some(transport) = of(incoming.remote_address()) else {
                 // Do not respond, so that an unknown sender learns nothing about this socket.
                 incoming.ignore();
-                return Err(("REFUSED".to_owned(), "nothing is served to this address".to_owned()));
+                return Err(("REFUSED".to_owned(), "connections from this address are not accepted".to_owned()));
             };
             let mut config = shared.server.clone();
             config.transport_config(transport);
@@ -186,7 +186,7 @@ async fn shake(
 /// Verifies the protocol, then the certificate, then the role.
 fn check(shared: &Shared, quinn: &quinn::Connection, shown: Arc<Identity>) -> Result<InboundPeer, (String, String)> {
     let Some((protocol, level)) = negotiated_protocol(quinn) else {
-        return Err(("PROTOCOL".to_owned(), "the dialler offers no protocol of Postroad".to_owned()));
+        return Err(("PROTOCOL".to_owned(), "the client does not offer a Postroad protocol".to_owned()));
     };
     let chain = peer_chain(quinn);
     if protocol == Protocol::Join {
@@ -194,7 +194,7 @@ fn check(shared: &Shared, quinn: &quinn::Connection, shown: Arc<Identity>) -> Re
         return Ok(InboundPeer::Joiner(Joiner { quinn: quinn.clone(), clock, level }));
     }
     if chain.is_empty() {
-        let reason = format!("{protocol} needs a certificate and none was shown; join the cluster first");
+        let reason = format!("{protocol} requires a certificate, but none was presented; join the cluster first");
         return Err(("CERTIFICATE_ABSENT".to_owned(), reason));
     }
     let wall = shared.clock.wall();

@@ -83,16 +83,16 @@ impl ConnectError {
 
 impl fmt::Display for ConnectError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "dialled {} for {}: ", self.address, self.protocol)?;
+        write!(f, "cannot connect to {} for {}: ", self.address, self.protocol)?;
         match &self.failure {
             ConnectFailure::TimedOut(after) => write!(
                 f,
-                "no answer within {} ms; check that it runs, and that UDP or TCP reaches this address",
+                "no response within {} ms; check that the node is running and reachable over UDP or TCP",
                 after.as_millis()
             ),
             ConnectFailure::Untrusted(error) => error.fmt(f),
             ConnectFailure::OtherNode { expected, found } => {
-                write!(f, "expected {expected} and found {found}; check the advertised addresses of the two")
+                write!(f, "expected {expected} but found {found}; check the advertised addresses of both nodes")
             }
             ConnectFailure::Closed(closed) => closed.fmt(f),
             ConnectFailure::Invalid(reason) => f.write_str(reason),
@@ -207,7 +207,7 @@ fn check(
     wall: WallTime,
 ) -> Result<(Verified<PeerIdentity>, Level), ConnectFailure> {
     let Some((_, level)) = negotiated_protocol(quinn).filter(|(agreed, _)| *agreed == protocol) else {
-        return Err(ConnectFailure::Invalid(format!("the peer does not speak {protocol}")));
+        return Err(ConnectFailure::Invalid(format!("the peer does not support {protocol}")));
     };
     let verified = certificates::verify(&shared.trust, chain, wall).map_err(ConnectFailure::Untrusted)?;
     let peer = verified.get();
@@ -226,9 +226,9 @@ fn refusal_text(failure: &ConnectFailure) -> (String, String) {
     match failure {
         ConnectFailure::Untrusted(error) => (error.code().to_string(), error.to_string()),
         ConnectFailure::OtherNode { expected, found } => {
-            ("OTHER_NODE".to_owned(), format!("dialled for {expected} and found {found}"))
+            ("OTHER_NODE".to_owned(), format!("expected {expected} but found {found}"))
         }
-        _ => ("PROTOCOL".to_owned(), "the peer does not speak the protocol".to_owned()),
+        _ => ("PROTOCOL".to_owned(), "the peer does not support the protocol".to_owned()),
     }
 }
 
@@ -239,7 +239,7 @@ async fn wait_until_taken(quinn: &quinn::Connection) -> Result<(), CloseReason> 
     match certificates::read(stream).await {
         Some(CertificateMessage::Accepted) => Ok(()),
         _ => Err(quinn.close_reason().map_or_else(
-            || CloseReason::here("PROTOCOL", "the other end did not confirm the connection"),
+            || CloseReason::here("PROTOCOL", "the peer did not confirm the connection"),
             |error| CloseReason::of(&error),
         )),
     }

@@ -93,7 +93,7 @@ pub async fn handle_join(joiner: Joiner, service: &impl JoinService) -> JoinOutc
         () = within(HANDSHAKE_TIMEOUT) => None,
     };
     let Some((mut stream, request)) = taken else {
-        let reason = "a join needs one request, and none came";
+        let reason = "no join request was received";
         closed::close(&joiner.quinn, CloseCode::Protocol.as_str(), CloseCode::Protocol, reason);
         return JoinOutcome::Nothing;
     };
@@ -127,15 +127,17 @@ async fn decide(joiner: &Joiner, request: JoinRequest, service: &impl JoinServic
         JoinRequest::Enrol { token, proof, enrolment } => {
             let public = PublicKey(enrolment.public);
             let checked = service.verifier(token)?.check(&exporter, &public, &proof);
-            checked.map_err(|error| refused(error, "Copy all of the token again, or make another."))?;
+            checked.map_err(|error| refused(error, "Copy the entire token again, or create a new token."))?;
             let level = service.level();
             if joiner.level < level {
                 let message = format!(
-                    "the cluster is at format level {level}, and this program reads up to level {}",
+                    "the cluster is at format level {level}, but this binary only supports up to level {}",
                     joiner.level
                 );
-                let hint =
-                    format!("Install {}, then run the same command again: the token is still unused", level.releases());
+                let hint = format!(
+                    "Install {}, then run the same command again. The token has not been used",
+                    level.releases()
+                );
                 return Err(Refusal::new(code::LEVEL_UNSUPPORTED, message, hint));
             }
             Ok(service.enrol(token, enrolment).await)
@@ -149,8 +151,8 @@ async fn decide(joiner: &Joiner, request: JoinRequest, service: &impl JoinServic
 }
 
 fn too_late() -> Refusal {
-    let hint = "Run the same command again: the same token with the same key gets the same answer.";
-    Refusal::new(code::TIMED_OUT, "the control nodes did not decide in time", hint)
+    let hint = "Run the same command again. It is safe to retry with the same token and key.";
+    Refusal::new(code::TIMED_OUT, "timed out waiting for the control nodes to decide", hint)
 }
 
 async fn take(quinn: &quinn::Connection) -> Option<(Stream, JoinRequest)> {

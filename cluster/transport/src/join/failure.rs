@@ -86,15 +86,15 @@ impl SeedFailure {
 impl fmt::Display for JoinError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::NoSeeds => f.write_str("no control node's address was given; pass one with the token"),
-            Self::Refused { seed, refusal } => write!(f, "join refused by {seed}: {refusal}"),
+            Self::NoSeeds => f.write_str("no control node address was given; pass one with the token"),
+            Self::Refused { seed, refusal } => write!(f, "join rejected by {seed}: {refusal}"),
             Self::Socket(reason) => write!(f, "the UDP socket cannot be used: {reason}"),
             Self::NoAnswer(attempts) => {
                 write!(f, "no control node accepted the join")?;
                 for (seed, failure) in attempts {
                     write!(f, "; {seed}: {failure}")?;
                 }
-                f.write_str(". Nothing has changed; the same command may be tried again")
+                f.write_str(". Nothing has changed, so you can run the same command again")
             }
         }
     }
@@ -104,9 +104,13 @@ impl fmt::Display for SeedFailure {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::TimedOut(after) => {
-                write!(f, "no answer within {} ms, check that UDP or TCP reaches this address", after.as_millis())
+                write!(
+                    f,
+                    "no response within {} ms, check that this address is reachable over UDP or TCP",
+                    after.as_millis()
+                )
             }
-            Self::Untrusted { error, shown: Some(shown) } => write!(f, "{error} (it showed {shown})"),
+            Self::Untrusted { error, shown: Some(shown) } => write!(f, "{error} (it presented {shown})"),
             Self::Untrusted { error, shown: None } => error.fmt(f),
             Self::Closed(closed) => closed.fmt(f),
             Self::Later(refusal) => refusal.fmt(f),

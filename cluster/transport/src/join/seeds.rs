@@ -208,13 +208,13 @@ async fn dial(
     set_connection_id_source(&mut config, Arc::clone(&options.entropy));
     let connecting = quinn
         .connect_with(config, seed, SERVER_NAME)
-        .map_err(|error| SeedFailure::Malformed(format!("this address cannot be dialled: {error}")))?;
+        .map_err(|error| SeedFailure::Malformed(format!("cannot connect to this address: {error}")))?;
     let dialled = connecting.await;
     match (tls::take(&seen), dialled) {
         (Some(SeedVerification::Refused { error, shown }), _) => Err(SeedFailure::Untrusted { error, shown }),
         (Some(SeedVerification::Trusted(anchors)), Ok(connection)) => Ok((connection, anchors)),
         (_, Err(error)) => Err(SeedFailure::Closed(CloseReason::of(&error))),
-        (None, Ok(_)) => Err(SeedFailure::Malformed("it showed no certificate".to_owned())),
+        (None, Ok(_)) => Err(SeedFailure::Malformed("it presented no certificate".to_owned())),
     }
 }
 
@@ -224,7 +224,7 @@ async fn ask(connection: &quinn::Connection, options: &JoinOptions) -> Result<Jo
     let answer =
         frame::ask(connection, &codec::encode(&request), JOIN_ANSWER_TIMEOUT).await.map_err(|error| match error {
             frame::FrameError::Lost(error) => SeedFailure::Closed(CloseReason::of(&error)),
-            _ => SeedFailure::Malformed("it broke its answer off".to_owned()),
+            _ => SeedFailure::Malformed("its response was incomplete".to_owned()),
         })?;
     codec::decode(&answer).map_err(|error| SeedFailure::Malformed(error.to_string()))
 }
@@ -238,7 +238,7 @@ fn check_welcome(
     through: SocketAddr,
 ) -> Result<Joined, SeedFailure> {
     let JoinResponse::Welcome { cluster, node, roles, chain, authorities, controls } = welcome else {
-        return Err(SeedFailure::Malformed("it neither granted nor refused".to_owned()));
+        return Err(SeedFailure::Malformed("it neither accepted nor rejected the join".to_owned()));
     };
     let unfit = |what: &str| SeedFailure::Malformed(format!("the certificate that it issued is invalid: {what}"));
     if cluster != anchors.cluster {
@@ -252,7 +252,7 @@ fn check_welcome(
     let certified: BTreeSet<Role> = roles.iter().copied().filter(|role| *role != Role::Control).collect();
     let same_node = found.node == node && options.claim.allows(node);
     if found.public != options.claim.public() || !same_node || found.roles != certified {
-        return Err(unfit("it is for another key, node or roles"));
+        return Err(unfit("it is for a different key, node or set of roles"));
     }
     Ok(Joined { through, cluster, node, roles, chain, authorities, controls })
 }

@@ -23,7 +23,7 @@ pub(super) async fn watch(udp: Arc<dyn UdpSocket>, socket: Weak<NodeSocket>) {
         socket.tell_circuits(&Event::RelayDown { relay });
     };
     let Err(error) = udp.watch_refused(Box::new(refused)).await;
-    tracing::warn!(%error, "cannot read ICMP errors, so only silence shows a dead relay");
+    tracing::warn!(%error, "cannot read ICMP errors, so a dead relay is only detected by timeout");
 }
 
 /// The TCP fallback's equivalent of `watch`, which reacts to closed connections. It also reports returns to UDP.

@@ -106,11 +106,13 @@ impl fmt::Display for CircuitError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::Unknown => "there is no such circuit; it may have been closed",
-            Self::Taken => "the peer has a circuit of this id; choose another id",
+            Self::Taken => "the peer already has a circuit with this ID; choose another ID",
             Self::TooMany => "this node has 4,096 circuits; close some first",
             Self::TooManyChannels => "the circuit has 16 channels; remove one first",
             Self::TokenTaken => "another channel has this token; choose another",
-            Self::NoCandidate => "no probe came back over that relay lately, or the circuit is on it; check its status",
+            Self::NoCandidate => {
+                "no recent probe succeeded over that relay, or the circuit already uses it; check its status"
+            }
         })
     }
 }

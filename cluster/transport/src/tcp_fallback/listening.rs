@@ -211,7 +211,7 @@ async fn listen(shared: Arc<Shared>, network: Arc<dyn Network>) {
         if let Some(reason) = failure.as_ref()
             && shared.streams().failure.is_none()
         {
-            tracing::warn!(reason, "nodes whose networks block UDP cannot reach this one");
+            tracing::warn!(reason, "nodes on networks that block UDP cannot reach this node");
         }
         shared.streams().failure = failure;
         if let Ok(listener) = opened {
@@ -232,7 +232,7 @@ async fn accept(shared: &Arc<Shared>, listener: &dyn TcpListener) {
                 Ok(tcp) => _ = serving.spawn(serve(Arc::clone(shared), tcp)),
                 // For example, too many open files. Existing connections are unaffected.
                 Err(error) => {
-                    tracing::warn!(%error, "no connection accepted for packets over TCP");
+                    tracing::warn!(%error, "cannot accept a TCP fallback connection");
                     shared.sleep(ACCEPT_PAUSE).await;
                 }
             },
@@ -243,7 +243,7 @@ async fn accept(shared: &Arc<Shared>, listener: &dyn TcpListener) {
 async fn serve(shared: Arc<Shared>, mut tcp: TcpStream) {
     let peer = canonical(tcp.peer);
     let Some((listed, outbox, evicted)) = shared.admit(host_of(peer.ip())) else {
-        return tracing::debug!(%peer, "too many connections for packets over TCP");
+        return tracing::debug!(%peer, "too many TCP fallback connections");
     };
     let purpose = tokio::select! {
         biased;
@@ -256,7 +256,8 @@ async fn serve(shared: Arc<Shared>, mut tcp: TcpStream) {
     } else if purpose.is_some() {
         let address = numbered(TCP_PEERS, listed.number);
         let heard = AtomicBool::default();
-        tracing::debug!(%peer, %address, "packets of a node come over TCP, as if from this address");
+        tracing::debug!(%peer, %address, "a node is using the TCP fallback; its packets appear to come from this \
+            address");
         // A connection that starts here may continue over UDP, and QUIC keeps replying from the address that received
         // its first packet. A loopback address means a proxy on this host, and no node can be reached from that
         // address.

@@ -163,10 +163,10 @@ impl Shared {
         }
         if !peer.is_logged_as_tcp && peer.fallback.blocked_since().is_some() {
             peer.is_logged_as_tcp = true;
-            tracing::warn!(%address, "UDP gets no answer, so packets travel over TCP");
+            tracing::warn!(%address, "no response over UDP; falling back to TCP");
         } else if peer.is_logged_as_tcp && peer.fallback.is_idle() && event == Event::ReceivedUdp {
             peer.is_logged_as_tcp = false;
-            tracing::info!(%address, "packets travel over UDP again");
+            tracing::info!(%address, "switched back to UDP");
         }
     }
 

@@ -89,7 +89,7 @@ impl Identity {
         let links: Vec<&[u8]> = chain.iter().map(Vec::as_slice).collect();
         let peer = read_identity(&links)?;
         if peer.public != key.public() {
-            let reason = "it is for another key than this node's";
+            let reason = "it does not match this node's key";
             return Err(TrustError::CertificateMalformed { position: ChainPosition::Leaf, reason });
         }
         let authority = authority_of(&links, &peer, anchors)?;

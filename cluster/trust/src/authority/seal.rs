@@ -80,10 +80,10 @@ impl Authority {
             return Err(damaged("its content is too short"));
         };
         let authority = Self::assemble(SigningKey::from_seed(*seed), certificate.to_vec())
-            .map_err(|_| damaged("its key and its certificate do not belong together"))?;
+            .map_err(|_| damaged("its key does not match its certificate"))?;
         let told = (authority.cluster.as_str(), authority.fingerprint().to_string());
         if told != (header.cluster.as_str(), header.fingerprint) {
-            return Err(damaged("its header is of another authority"));
+            return Err(damaged("its header belongs to a different authority"));
         }
         Ok(authority)
     }
@@ -149,28 +149,28 @@ fn parse(file: &[u8]) -> Result<(Header, Zeroizing<Vec<u8>>), TrustError> {
     let mut lines = text.lines().map(str::trim).skip_while(|line| line.is_empty()).skip(1);
     let mut fields = BTreeMap::new();
     for line in lines.by_ref().take_while(|line| !line.is_empty()) {
-        let (name, value) = line.split_once(": ").ok_or(damaged("a line of its header is not a field"))?;
+        let (name, value) = line.split_once(": ").ok_or(damaged("its header contains a malformed line"))?;
         if fields.insert(name, value).is_some() {
-            return Err(damaged("a field of its header is there twice"));
+            return Err(damaged("its header contains a duplicate field"));
         }
     }
     let header = parse_header(&mut fields)?;
     let checksum = field(&mut fields, "Checksum")?;
     if !fields.is_empty() {
-        return Err(damaged("its header has a field too many"));
+        return Err(damaged("its header contains an unexpected field"));
     }
     let mut body = String::new();
     for line in lines.by_ref() {
         if line == END {
             let content = BASE64.decode(body.as_bytes()).map_err(|_| damaged("its content is not base64"))?;
             if header.checksum(&content) != checksum {
-                return Err(damaged("its checksum does not fit"));
+                return Err(damaged("its checksum does not match"));
             }
             return Ok((header, Zeroizing::new(content)));
         }
         body.push_str(line);
     }
-    Err(damaged("its end is missing"))
+    Err(damaged("it is truncated"))
 }
 
 fn parse_header(fields: &mut BTreeMap<&str, &str>) -> Result<Header, TrustError> {
@@ -179,7 +179,7 @@ fn parse_header(fields: &mut BTreeMap<&str, &str>) -> Result<Header, TrustError>
         return Err(TrustError::AuthorityFileVersion { found: version.chars().take(20).collect() });
     }
     if field(fields, "Derivation")? != DERIVATION || field(fields, "Cipher")? != CIPHER {
-        return Err(damaged("it names other methods than its version uses"));
+        return Err(damaged("its algorithms do not match its version"));
     }
     let rounds = field(fields, "Rounds")?.parse::<NonZeroU32>().ok();
     let rounds = rounds.filter(|rounds| rounds.get() <= AUTHORITY_SEAL_ROUNDS_MAX);
@@ -193,12 +193,14 @@ fn parse_header(fields: &mut BTreeMap<&str, &str>) -> Result<Header, TrustError>
 }
 
 fn field<'a>(fields: &mut BTreeMap<&str, &'a str>, name: &str) -> Result<&'a str, TrustError> {
-    fields.remove(name).ok_or(damaged("a field of its header is missing"))
+    fields.remove(name).ok_or(damaged("a header field is missing"))
 }
 
 fn hex_field<const N: usize>(fields: &mut BTreeMap<&str, &str>, name: &str) -> Result<[u8; N], TrustError> {
     let bytes = HEXLOWER.decode(field(fields, name)?.as_bytes()).ok();
-    bytes.and_then(|bytes| bytes.try_into().ok()).ok_or(damaged("salt or nonce is not hexadecimal text of its length"))
+    bytes
+        .and_then(|bytes| bytes.try_into().ok())
+        .ok_or(damaged("its salt or nonce is not hexadecimal or has the wrong length"))
 }
 
 #[cfg(test)]

@@ -47,7 +47,7 @@ pub fn verify_foreign_chain(
         let issuer = unused
             .iter()
             .position(|candidate| may_issue(candidate, below) && has_issued(candidate, &current, algorithms));
-        current = unused.swap_remove(issuer.ok_or("the certificate comes from none of the configured authorities")?);
+        current = unused.swap_remove(issuer.ok_or("the certificate was not issued by any of the configured CAs")?);
         below += 1;
     }
 }
@@ -101,14 +101,14 @@ fn check_use(certificate: &X509Certificate<'_>, now: UnixTime) -> Result<(), &'s
         return Err("the certificate has expired");
     }
     if now < validity.not_before.timestamp() {
-        return Err("the certificate is not valid yet, if this host's clock is right");
+        return Err("the certificate is not valid yet according to this host's clock");
     }
     if !certificate.extended_key_usage().is_ok_and(|usage| usage.is_none_or(|usage| usage.value.server_auth)) {
-        return Err("the certificate is not one for servers");
+        return Err("the certificate is not a server certificate");
     }
     if certificate.extensions().iter().any(|extension| extension.critical && extension.parsed_extension().unsupported())
     {
-        return Err("the certificate has a critical extension that is unknown");
+        return Err("the certificate has an unknown critical extension");
     }
     Ok(())
 }

@@ -83,11 +83,11 @@ pub(crate) fn leaf(der: &[u8]) -> Result<Leaf, TrustError> {
             _ => false,
         };
         if !first {
-            return Err(reader.malformed("its names are not those of one node"));
+            return Err(reader.malformed("its names do not identify a single node"));
         }
     }
     let Some(node) = node.filter(|_| !roles.is_empty()) else {
-        return Err(reader.malformed("it names no node, or no role"));
+        return Err(reader.malformed("it does not specify a node or a role"));
     };
     let public = reader.public()?;
     let serial = reader.serial()?;
@@ -101,7 +101,7 @@ pub(crate) fn issuer(der: &[u8]) -> Result<IssuerCertificate, TrustError> {
     reader.issuer_usage(0)?;
     let (names, cluster) = reader.names()?;
     let [CertificateName::Issuer(node)] = names[..] else {
-        return Err(reader.malformed("its names are not those of one issuer"));
+        return Err(reader.malformed("its names do not identify a single issuer"));
     };
     reader.confined_to(&cluster)?;
     let public = reader.public()?;
@@ -116,7 +116,7 @@ pub(crate) fn authority(der: &[u8]) -> Result<AuthorityCertificate, TrustError> 
     reader.issuer_usage(1)?;
     let (names, cluster) = reader.names()?;
     if names != [CertificateName::Authority] {
-        return Err(reader.malformed("its names are not those of one authority"));
+        return Err(reader.malformed("its names do not identify a single authority"));
     }
     reader.confined_to(&cluster)?;
     let public = reader.public()?;
@@ -136,7 +136,7 @@ fn open(der: &[u8], position: ChainPosition) -> Result<X509Certificate<'_>, Trus
     check_size(der)?;
     match X509Certificate::from_der(der) {
         Ok(([], certificate)) => Ok(certificate),
-        Ok(_) => Err(TrustError::CertificateMalformed { position, reason: "bytes follow its end" }),
+        Ok(_) => Err(TrustError::CertificateMalformed { position, reason: "it has trailing bytes" }),
         Err(_) => Err(TrustError::CertificateMalformed { position, reason: "it is not an X.509 certificate" }),
     }
 }
@@ -157,7 +157,7 @@ impl Reader<'_> {
         match read {
             Ok(Some(extension)) => Ok(extension.value),
             Ok(None) => Err(self.malformed("an extension is missing")),
-            Err(_) => Err(self.malformed("an extension is there twice or unreadable")),
+            Err(_) => Err(self.malformed("an extension is duplicated or unreadable")),
         }
     }
 
@@ -224,7 +224,7 @@ impl Reader<'_> {
                 return Err(self.malformed("it has a name that is not a domain name"));
             };
             let Some((name, its_cluster)) = CertificateName::parse(dns) else {
-                return Err(self.malformed("it has a name that is not Postroad's"));
+                return Err(self.malformed("it has a name that is not a Postroad name"));
             };
             if cluster.get_or_insert_with(|| its_cluster.clone()) != &its_cluster {
                 return Err(self.malformed("it names two clusters"));
@@ -246,7 +246,7 @@ impl Reader<'_> {
     fn serial(&self) -> Result<Serial, TrustError> {
         match <[u8; 16]>::try_from(self.tbs.raw_serial()) {
             Ok(bytes) if (0x40..=0x7f).contains(&bytes[0]) => Ok(Serial(bytes)),
-            _ => Err(self.malformed("its serial number is not of 16 bytes beginning with 40 to 7f")),
+            _ => Err(self.malformed("its serial number is not 16 bytes starting with 40 to 7f")),
         }
     }
 
@@ -256,7 +256,7 @@ impl Reader<'_> {
         let expires = millis(validity.not_after.timestamp());
         match (starts, expires) {
             (Some(starts), Some(expires)) if starts < expires => Ok(ValidityPeriod { starts, expires }),
-            _ => Err(self.malformed("its time ends before it begins")),
+            _ => Err(self.malformed("its validity period ends before it starts")),
         }
     }
 }
