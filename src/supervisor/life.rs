@@ -284,7 +284,7 @@ impl Supervisor {
             match worker.channel.try_receive() {
                 Received::Message(note, descriptors) => self.on_note(note, descriptors),
                 Received::Unreadable(reason) => {
-                    tracing::warn!("ignoring an unreadable message from the worker: {reason}")
+                    tracing::warn!("ignoring an unreadable message from the worker: {reason}");
                 }
                 Received::Nothing => return,
                 Received::Closed => {

@@ -168,7 +168,7 @@ pub(crate) async fn resolve(network: &dyn Network, seeds: &[String]) -> (Vec<Vec
     for seed in seeds {
         match network.resolve(seed).await {
             Ok(addresses) if addresses.is_empty() => {
-                failed.push((seed.clone(), "it does not resolve to an address".to_owned()))
+                failed.push((seed.clone(), "it does not resolve to an address".to_owned()));
             }
             Ok(addresses) => found.push(addresses),
             Err(error) => failed.push((seed.clone(), error.to_string())),

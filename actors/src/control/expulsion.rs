@@ -33,7 +33,7 @@ pub(super) async fn expel_revoked(context: Arc<ControlContext>, consensus: Conse
             match consensus.remove(node).await {
                 Ok(()) => tracing::info!(%node, "removed a former control node from the control plane"),
                 Err(error) => {
-                    tracing::debug!(%node, %error, "cannot remove the former control node from the control plane yet")
+                    tracing::debug!(%node, %error, "cannot remove the former control node from the control plane yet");
                 }
             }
         }

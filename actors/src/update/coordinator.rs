@@ -74,7 +74,7 @@ impl EffectHandler<Coordinator> for CoordinatorHandler {
                 me.spawn(async move {
                     match consensus.step_down().await {
                         Ok(leader) => {
-                            tracing::info!(%leader, "stepped down as leader because this node is updated next")
+                            tracing::info!(%leader, "stepped down as leader because this node is updated next");
                         }
                         Err(error) => tracing::debug!(%error, "cannot step down for the update yet"),
                     }

@@ -56,7 +56,9 @@ pub(super) fn set(context: &Context, name: &Name, flags: &Flags, yes: bool) -> R
 
     let mut plan = Vec::new();
     let mut heading = format!("nothing to change in workload {name}");
-    if after.spec != before.spec {
+    if after.spec == before.spec {
+        plan.extend(update.kept);
+    } else {
         heading = format!("workload {name} would change:");
         update.add_gaps(&client, &draft, &before)?;
         let changed = changes(Some(&before.spec), &after.spec, false);
@@ -66,8 +68,6 @@ pub(super) fn set(context: &Context, name: &Name, flags: &Flags, yes: bool) -> R
         let gaps = std::mem::take(&mut update.gaps);
         plan.extend(update.lines().lines().skip(1).map(|line| line.trim().to_owned()));
         plan.extend(storage.into_iter().chain(general).chain(effects).chain(gaps));
-    } else {
-        plan.extend(update.kept);
     }
     warnings.append(&mut draft.warnings);
     if !flags.has("url") {

@@ -169,7 +169,7 @@ fn lines(
                 lines.push(format!("! {name} has downtime, because its port changes"));
             }
             (true, None, _) => {
-                lines.push(format!("~ {name} has no downtime: its new container starts alongside the old one"))
+                lines.push(format!("~ {name} has no downtime: its new container starts alongside the old one"));
             }
             (false, _, Some(other)) => lines.push(format!("! {name} has downtime, because it restarts with {other}")),
             (false, _, None) => {

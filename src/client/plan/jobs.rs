@@ -78,7 +78,7 @@ impl Hosts {
                     answers.push((host, answer));
                 }
                 Err(failure) => {
-                    self.warnings.push(format!("skipped a host because the request failed: {}", failure.message))
+                    self.warnings.push(format!("skipped a host because the request failed: {}", failure.message));
                 }
             }
         }

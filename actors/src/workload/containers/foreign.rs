@@ -93,7 +93,7 @@ impl<'a> Guard<'a> {
             }
         }
         self.replica.with_project(|project| {
-            if project.services.note_foreign(self.host.clock.now(), found.clone()) {
+            if project.services.note_foreign(self.host.clock.now(), &found) {
                 project.requests += 1;
             }
         });

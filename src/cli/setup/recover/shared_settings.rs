@@ -75,7 +75,7 @@ impl<'a> SharedSettings<'a> {
         match shared::find(&logins) {
             Ok(keys) => shared_settings.deploy_keys = keys,
             Err(failure) => {
-                shared_settings.warnings.push(format!("could not copy the deploy keys: {}", failure.message))
+                shared_settings.warnings.push(format!("could not copy the deploy keys: {}", failure.message));
             }
         }
         shared_settings

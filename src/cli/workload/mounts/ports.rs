@@ -96,7 +96,11 @@ pub(in crate::cli::workload) fn find_busy(client: &Client, workload: &Name, sett
     obstacles
 }
 
-pub(super) fn require_free(client: &Client, workload: &Name, settled: &Settled) -> Result<(), Failure> {
+pub(in crate::cli::workload) fn require_free(
+    client: &Client,
+    workload: &Name,
+    settled: &Settled,
+) -> Result<(), Failure> {
     let busy = find_busy(client, workload, settled);
     if busy.is_empty() { Ok(()) } else { Err(refusal(&busy)) }
 }

@@ -42,7 +42,7 @@ impl Services {
 
     fn content_to_announce(&self, running: &[&Container]) -> Announced {
         let mut content = Announced { addresses: self.announced.addresses.clone(), ..Announced::default() };
-        content.addresses.retain(|service, _| self.has_service(service));
+        content.addresses.retain(|service, _| self.service(service).is_some());
         for service in &self.all {
             let name = &service.name;
             let mut front = running.to_vec();

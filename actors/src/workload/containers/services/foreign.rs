@@ -88,10 +88,10 @@ impl Services {
     }
 
     /// Processes the engine's list of foreign containers, and returns whether it has changed.
-    pub(in super::super) fn note_foreign(&mut self, now: MonotonicTime, listed: Vec<ForeignContainer>) -> bool {
-        let before = self.foreign.listed.replace(listed.clone());
+    pub(in super::super) fn note_foreign(&mut self, now: MonotonicTime, listed: &[ForeignContainer]) -> bool {
+        let before = self.foreign.listed.replace(listed.to_vec());
         let mut is_started = false;
-        for container in &listed {
+        for container in listed {
             let known = before.iter().flatten().find(|known| known.id == container.id);
             if known == Some(container) {
                 continue;

@@ -321,7 +321,7 @@ impl Containers {
                 }
                 TieEnd::Released => {}
                 TieEnd::Lost => {
-                    self.record.untied = Some("a process escaped the keeper's ptrace attachment".to_owned())
+                    self.record.untied = Some("a process escaped the keeper's ptrace attachment".to_owned());
                 }
             }
         }

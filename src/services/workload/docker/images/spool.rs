@@ -63,7 +63,7 @@ impl Spools {
                 Ok(image) => holders.extend(image.filter(|image| shared(image) > 0)),
                 Err(error) if error.is_transient() => return Err(error),
                 Err(error) => {
-                    tracing::debug!(id, %error, "could not inspect an image, so its layers will not be reused")
+                    tracing::debug!(id, %error, "could not inspect an image, so its layers will not be reused");
                 }
             }
         }

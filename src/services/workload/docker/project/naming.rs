@@ -151,7 +151,7 @@ pub(crate) async fn restore(client: &Client, workload: &Name) -> Result<(), Engi
             Ok(()) => {}
             Err(error) if error.is_transient() => return Err(error),
             Err(error) => {
-                tracing::warn!(%workload, %error, "could not restore the name of the original container {name}")
+                tracing::warn!(%workload, %error, "could not restore the name of the original container {name}");
             }
         }
     }

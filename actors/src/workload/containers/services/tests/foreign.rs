@@ -14,7 +14,7 @@ impl Bench {
             has_failed_start,
             is_adopted: false,
         };
-        self.services.note_foreign(self.now(), state.map(container).into_iter().collect());
+        self.services.note_foreign(self.now(), state.map(container).as_slice());
         self
     }
 
