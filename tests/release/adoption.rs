@@ -179,7 +179,7 @@ fn a_clone_keeps_what_was_set_and_takes_the_new_images_defaults() {
     assert!(lines(&look(away, "shop-1-owner").unwrap().obstacles).contains("AVAILABILITY_ALREADY_MANAGED"));
 
     away.run("docker create --pull never --name shop-2-owner web:2");
-    assert!(launch(away, &found, "web:2", 2).unwrap_err().message.contains("this node has not created it"));
+    assert!(launch(away, &found, "web:2", 2).unwrap_err().message.contains("this node did not create"));
     assert!(launch(away, &found, "db:1", 3).unwrap_err().message.contains("declares the volume /data"));
     assert_eq!(away.running(), ["shop-1-owner"]);
     assert_eq!(home.inspect("web")["State"], original["State"]);
@@ -233,17 +233,20 @@ fn a_running_project_is_compared_with_its_files() {
     fs::rename(engine.path("gate-1"), engine.path("closed")).unwrap();
     assert!(engine.try_run("docker start shop-1-owner-migrate-1").is_err() && !engine.path("gate-1").exists());
     engine.run("docker create --pull never --name shop-2-owner-web-1 web:1");
-    assert!(launch(engine, &found, "web:1", 2).unwrap_err().message.contains("this node has not created it"));
+    assert!(launch(engine, &found, "web:1", 2).unwrap_err().message.contains("this node did not create"));
 
     let with = |old: &str, new: &str| {
         fs::write(&file, PROJECT.replace(old, new)).unwrap();
         look(engine, "shop").unwrap()
     };
     let same = with("    restart: always\n", "    restart: always\n    privileged: false\n    expose: [80]\n");
-    assert!(same.definition.is_some() && lines(&same.warnings).contains("another hash"), "{same:?}");
+    assert!(
+        same.definition.is_some() && lines(&same.warnings).contains("does not match its Compose files"),
+        "{same:?}"
+    );
     let drifted = lines(&with("${TOKEN}", "sesame").obstacles);
     assert!(
-        drifted.starts_with("COMPOSE_DRIFTED: the service web") && drifted.contains("environment.TOKEN"),
+        drifted.starts_with("COMPOSE_DRIFTED: the running service web") && drifted.contains("environment.TOKEN"),
         "{drifted}"
     );
     assert!(
@@ -252,7 +255,7 @@ fn a_running_project_is_compared_with_its_files() {
     );
     let broken = lines(&with("${TOKEN}", "sesame${").obstacles);
     assert!(broken.starts_with("COMPOSE_INVALID") && !broken.contains("sesame"), "{broken}");
-    assert!(lines(&with("  cache:\n", "  cache:\n    scale: 2\n").obstacles).contains("files have: scale"));
+    assert!(lines(&with("  cache:\n", "  cache:\n    scale: 2\n").obstacles).contains("files in: scale"));
 
     fs::write(&file, PROJECT).unwrap();
     engine.run("cd shop; docker-compose up --detach --pull never debug; docker rm shop-migrate-1");

@@ -146,7 +146,7 @@ fn adopt(operator: &mut Operator, bed: &EngineBed) {
     );
     operator.press("run");
     let question = operator.question();
-    assert!(question.contains("becomes the workload shop without a restart"), "{question}");
+    assert!(question.contains("will become workload shop without a restart"), "{question}");
     operator.take_pictures("adopt-question");
     operator.press("confirm");
     operator.finish();
@@ -208,9 +208,9 @@ fn disable(operator: &mut Operator, bed: &EngineBed) {
     operator.fill("on", "par-1");
     operator.press("run");
     let question = operator.question();
-    assert!(question.contains("stays on par-1") && question.contains("Type shop"), "{question}");
+    assert!(question.contains("will run only on par-1") && question.contains("Type shop"), "{question}");
     operator.keys_at("dialog[open] .question input", "sho\n");
-    operator.sees("dialog[open] .outcome", "That is not the word");
+    operator.sees("dialog[open] .outcome", "The confirmation text does not match");
     assert_eq!(shop(bed)["spec"]["on"], json!(["fra-1", "par-1"]));
     operator.browser.keys("p\n");
     operator.finish();

@@ -97,7 +97,7 @@ fn an_original_is_replaced_without_a_gap_and_missed_when_it_is_removed(bed: &Eng
     site.say(bed, "move", "par-1").done();
     site.until(bed, "has left fra-1", |it| it["copies"][0]["node"] == "par-1" && it["copies"][1].is_null());
     let disabled = site.say(bed, "disable", "--on fra-1 --yes");
-    assert!(disabled.text.contains("nothing was given back"), "{}", disabled.text);
+    assert!(disabled.text.contains("was not given back, because it no longer exists"), "{}", disabled.text);
     let replicas = disabled.done()["status"]["copies"].clone();
     assert!(replicas[0]["node"] == "fra-1" && replicas[1].is_null(), "{replicas}");
     site.serves(bed, "two");

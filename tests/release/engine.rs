@@ -130,7 +130,7 @@ fn a_missing_or_hung_engine_and_lost_answers_only_delay_a_start() {
     let (first, container) = only_container(&bed, "web", 0);
     serves(&bed, first);
 
-    let starts = || bed.hosts.log(0).matches("starting a replica").count();
+    let starts = || bed.hosts.log(0).matches("starting replica").count();
 
     // The next replica first finds no socket, and then loses the responses to its create and start requests.
     let away = socket.with_extension("away");
@@ -146,7 +146,7 @@ fn a_missing_or_hung_engine_and_lost_answers_only_delay_a_start() {
     bed.engine(0).hang();
     serves(&bed, second);
     kill(&container);
-    shows(&bed, "workload show web", "has not answered within");
+    shows(&bed, "workload show web", "lossy.sock did not respond within");
     bed.engine(0).resume();
     let (third, _) = only_container(&bed, "web", second);
     serves(&bed, third);

@@ -175,14 +175,15 @@ fn an_earlier_node_or_keeper_refuses_clearly_and_its_output_is_read() {
     let reads_output = |hosts: &Hosts| {
         hosts.until(0, "workload logs app", |data| data["logs"][0]["lines"][0] == "hello");
         let since = hosts.say(0, "workload logs app --since 1h");
-        assert!(since.json["warnings"].to_string().contains("without their time"), "{}", since.text);
+        assert!(since.json["warnings"].to_string().contains("without timestamps"), "{}", since.text);
     };
     hosts.programs[0] = Release::This.program();
     assert!(refuses(hosts, "-i", "NODE_TOO_OLD").contains("older release than this command"));
 
     switch(hosts, 0, Release::This);
     for flags in ["-i", ""] {
-        assert!(refuses(hosts, flags, "NODE_TOO_OLD").contains("runs an earlier release"));
+        let message = refuses(hosts, flags, "NODE_TOO_OLD");
+        assert!(message.contains("runs an older release") && !message.contains("than this command"), "{message}");
     }
     reads_output(hosts);
 

@@ -93,7 +93,8 @@ fn projects_and_containers_come_back_on_a_new_fleet_and_their_data_outlasts_a_pr
     {
         assert!(files[1].1.contains(need), "{need}: {}", files[1].1);
     }
-    assert!(say(&old, "plan DIR/fleet").failed(1, "CONFIG_INVALID").contains("workload.compose: there is no file"));
+    let error = say(&old, "plan DIR/fleet").failed(1, "CONFIG_INVALID");
+    assert!(error.contains("workload.compose: file ") && error.contains("stack.yaml does not exist"), "{error}");
     write_project(&old, "fleet/workloads/shop");
     assert_eq!(say(&old, "plan DIR/fleet --prune").done()["changes"], json!([]));
     drop(old);
@@ -120,7 +121,7 @@ fn projects_and_containers_come_back_on_a_new_fleet_and_their_data_outlasts_a_pr
     inside(&new, "db", "echo kept >/data/row");
     write(&new, "fleet/workloads/shop/.env", "PASSWORD=another-value\n");
     let plan = say(&new, "plan DIR/fleet");
-    let gap = "! web has a gap, because it has no deploy.update_config.order: start-first";
+    let gap = "! web has downtime, because it has no deploy.update_config.order: start-first";
     assert_eq!(plan.exit, 6);
     assert_eq!(plan.json["data"]["changes"][0]["lines"], json!(["~ web: environment.PASSWORD", gap]));
     say(&new, &format!("apply DIR/fleet --yes --plan {}", plan.json["data"]["plan"].as_str().unwrap())).done();

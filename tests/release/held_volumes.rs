@@ -172,7 +172,7 @@ fn a_rollback_to_another_volume_says_so_and_both_volumes_stay() {
     write_project("pg17");
     workload(&bed, &format!("set shop --compose {} --yes", file.display()));
 
-    let sentence = "revision 1 returns to other data: the volume shop_pg15 in place of the volume shop_pg17";
+    let sentence = "revision 1 uses different data: the volume shop_pg15 instead of the volume shop_pg17";
     let mut terminal = Terminal::start(bed.hosts.command(0, &["workload", "rollback", "shop"]));
     terminal.shows(sentence);
     terminal.types("no\n");
@@ -180,7 +180,7 @@ fn a_rollback_to_another_volume_says_so_and_both_volumes_stay() {
     assert_eq!(workload(&bed, "history shop")["current"], 2);
 
     let said = bed.hosts.say(0, "workload rollback shop");
-    assert!(said.text.contains(sentence) && !said.text.contains("finds whatever"), "{}", said.text);
+    assert!(said.text.contains(sentence) && !said.text.contains("sees whatever"), "{}", said.text);
     said.done();
     assert_eq!(prune(bed.engine(0)), "shop_pg15\nshop_pg17");
 }

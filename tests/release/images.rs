@@ -110,7 +110,7 @@ fn wrong_requests_and_wrong_bytes_change_nothing(from: &Host<'_>, to: &Host<'_>)
     let pinned = from.build(&Image::web("private:1", "private").noise(4, LAYER_BYTES));
     let foreign = from.build(&Image::web("foreign:1", "foreign").architecture("riscv64"));
     let before = to.listing();
-    assert!(to.pin("Web:1", None).unwrap_err().message.contains("is not the name of an image"));
+    assert!(to.pin("Web:1", None).unwrap_err().message.contains("is not a valid image name"));
     assert_eq!(to.pin("0123456789ab", None).unwrap_err().kind, EngineErrorKind::Missing);
 
     let refusal = to.ensure(&foreign, Some(vec![from.offering(&foreign)])).unwrap_err();
@@ -128,8 +128,8 @@ fn wrong_requests_and_wrong_bytes_change_nothing(from: &Host<'_>, to: &Host<'_>)
     let refusal = to.ensure(&pinned, Some(sources.clone())).unwrap_err();
     for reason in [
         "from source-0: it does not have the image",
-        "from source-1: it has sent a manifest that is not the pinned one",
-        "from source-2: it has sent bytes that do not have the digest",
+        "from source-1: the received manifest does not match the pinned image",
+        "from source-2: the received data does not match the digest",
     ] {
         assert!(refusal.is_transient() && refusal.message.contains(reason), "{refusal:?}");
     }

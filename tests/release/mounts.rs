@@ -110,7 +110,10 @@ fn an_adopted_project_keeps_its_data_through_updates_and_is_given_back() {
 
     let checked = say(&bed, "check shop").done().to_string();
     assert!(checked.contains("mount /db of db: data") && checked.contains("cannot fail over"), "{checked}");
-    assert!(!checked.contains("web has another hash") && checked.contains("uses the devices /dev/null"), "{checked}");
+    assert!(
+        !checked.contains("hash of the service web") && checked.contains("uses the devices /dev/null"),
+        "{checked}"
+    );
     say(&bed, "adopt shop --on any --yes").failed(3, "AVAILABILITY_HAS_DEVICES");
     let adopted = say(&bed, "adopt shop --mode available --prove-after 1 --yes").done();
     assert_eq!(adopted["spec"]["on"], json!(["fra-1"]));
@@ -136,7 +139,7 @@ fn an_adopted_project_keeps_its_data_through_updates_and_is_given_back() {
     assert_eq!(inside(&bed, "backup", "cat /db/mark; test -c /dev/spare; ! touch /db/new 2>/dev/null"), "db");
     let moved = write(&bed, "other", &PROJECT.replace("cache:/cache", "./cache:/cache"));
     let asked = say(&bed, &format!("set shop {moved}")).failed(3, "NOT_CONFIRMED");
-    assert!(asked.contains("in place of the volume shop_cache"), "{asked}");
+    assert!(asked.contains("instead of the volume shop_cache"), "{asked}");
 
     say(&bed, "rollback shop").done();
     say(&bed, &format!("set shop {own}")).done();
@@ -158,7 +161,8 @@ fn a_project_from_files_gets_its_sources_once_and_finds_them_again() {
     add(&first, "--on any").failed(3, "AVAILABILITY_HAS_MOUNTS");
     say(&bed, "add plain --image db:1 --on any").failed(3, "AVAILABILITY_HAS_MOUNTS");
     add(&first, "--on fra-1 --mount cahce=scratch").failed(2, "USAGE");
-    assert!(add(&first, "--on fra-1").failed(3, "AVAILABILITY_HAS_MOUNTS").contains("lacks the volume outside"));
+    let error = add(&first, "--on fra-1").failed(3, "AVAILABILITY_HAS_MOUNTS");
+    assert!(error.contains("the volume outside does not exist on fra-1"), "{error}");
     assert_eq!((volumes(engine).as_str(), &say(&bed, "list").done()["workloads"]), ("", &json!([])));
 
     engine.run("docker volume create outside");
@@ -176,7 +180,7 @@ fn a_project_from_files_gets_its_sources_once_and_finds_them_again() {
 
     remove(&bed, "shop");
     let again = add(&second, "--on fra-1");
-    assert!(again.text.contains("fra-1 has the volume shop_cache already"), "{}", again.text);
+    assert!(again.text.contains("the volume shop_cache already exists on fra-1"), "{}", again.text);
     again.done();
     assert_eq!(inside(&bed, "web", READ), "files cache outside place first second");
 
@@ -203,7 +207,7 @@ fn a_project_from_files_gets_its_sources_once_and_finds_them_again() {
     );
     // A start recreates neither a missing volume nor a missing bind source.
     for (away, back, reason) in [
-        (remove_volume.as_str(), "docker volume create shop_cache", "lacks the volume shop_cache"),
+        (remove_volume.as_str(), "docker volume create shop_cache", "shop_cache for /cache of web is missing"),
         (
             "docker container prune --force; mv place away",
             "test ! -e place; mv away place",
@@ -274,5 +278,5 @@ fn add_refuses_the_data_of_a_project_that_runs() {
     engine.run("docker stop site-db-1");
     add("").failed(3, "NOT_CONFIRMED");
     let added = add(" --yes");
-    assert!(added.exit == 0 && added.text.contains("in which site-db-1 has its data"), "{}", added.text);
+    assert!(added.exit == 0 && added.text.contains("where site-db-1 stores its data"), "{}", added.text);
 }

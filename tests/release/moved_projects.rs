@@ -138,9 +138,9 @@ fn data_that_cannot_be_copied_soundly_is_refused_with_the_reason() {
         (volume("missing"), ""),
         (volume("read"), ""),
         (path("/srv/memory"), "is on tmpfs"),
-        (volume("memory"), "is on a mount of the engine (tmpfs)"),
-        (path("/srv/link"), "belongs to the host's system"),
-        (path(bed.hosts.path("data-1").to_str().unwrap()), "the node's own keys and store"),
+        (volume("memory"), "is on an engine-managed mount (tmpfs)"),
+        (path("/srv/link"), "is a system path"),
+        (path(bed.hosts.path("data-1").to_str().unwrap()), "the node's own keys and state"),
         (volume("taken"), "is also used by the container stranger"),
         (path("/srv/shared/inner"), "is also used by the container stranger"),
         (volume("blog_.db"), "is also used by the workload blog"),
@@ -199,5 +199,7 @@ fn a_standby_notices_that_its_external_network_was_pruned() {
     bed.eventually("the standby is prepared", || obstacle().is_null());
 
     away.run("docker network prune --force");
-    bed.eventually("the standby misses the network", || obstacle().to_string().contains("lacks the network outer"));
+    bed.eventually("the standby misses the network", || {
+        obstacle().to_string().contains("the network outer does not exist")
+    });
 }

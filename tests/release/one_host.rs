@@ -75,7 +75,7 @@ fn a_project_on_one_host_shows_and_keeps_what_it_was_made_from() {
 
     write(&bed, "new/compose.yaml", &SHOP.replacen("web:1", "web:2", 1));
     let update = say(&bed, &format!("set shop --compose {base}"));
-    for line in ["~ web: environment.MODE", "- web: environment.TOKEN", "~ web: image", "out compose.override.yaml"] {
+    for line in ["~ web: environment.MODE", "- web: environment.TOKEN", "~ web: image", "omits compose.override.yaml"] {
         assert!(update.text.contains(line), "{line}: {}", update.text);
     }
     assert!(update.json["warnings"].to_string().contains("web: environment.TOKEN"), "{}", update.text);
@@ -88,7 +88,7 @@ fn a_project_on_one_host_shows_and_keeps_what_it_was_made_from() {
     );
     let file = write(&bed, "new/shop.toml", &file);
     let asked = say(&bed, &format!("apply {file}"));
-    assert!(asked.text.contains("- web: environment.TOKEN") && asked.text.contains("leaves out"), "{}", asked.text);
+    assert!(asked.text.contains("- web: environment.TOKEN") && asked.text.contains("command omits"), "{}", asked.text);
     asked.failed(3, "NOT_CONFIRMED");
     let mut without_profile = bed.hosts.command(0, &["workload", "apply", &file, "--yes"]);
     assert!(without_profile.env("COMPOSE_PROFILES", "").status().unwrap().success());
@@ -97,7 +97,7 @@ fn a_project_on_one_host_shows_and_keeps_what_it_was_made_from() {
     bed.reboot(0);
     bed.hosts.until(0, "workload show shop", |shown| shown["status"]["state"] == "running");
     let asked = say(&bed, "disable shop");
-    assert!(asked.text.contains("web: web:2") && asked.text.contains("in place of web:1"), "{}", asked.text);
+    assert!(asked.text.contains("web: web:2") && asked.text.contains("instead of web:1"), "{}", asked.text);
     asked.failed(3, "NOT_CONFIRMED");
     say(&bed, "disable shop --yes").done();
     assert_eq!(original(&bed).1, before.1);

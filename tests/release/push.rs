@@ -124,7 +124,7 @@ fn a_push_sends_only_missing_layers_and_changes_no_name_on_a_host() {
     fleet.local().load(&Image::web("web:3", "three").architecture("riscv64"));
     let refusal = fleet.say("set shop --image web:3 --push").failed(3, "IMAGE_PLATFORM");
     assert!(refusal.contains("linux/riscv64") && refusal.contains("DOCKER_DEFAULT_PLATFORM=linux/"), "{refusal}");
-    assert!(fleet.say("set shop --image web:4 --push").failed(1, "PUSH_FAILED").contains("has no image web:4"));
+    assert!(fleet.say("set shop --image web:4 --push").failed(1, "PUSH_FAILED").contains("image web:4 was not found"));
     let mut stopped = fleet.command("set shop --image web:1 --push");
     let refusal = fleet.run(stopped.env("DOCKER_HOST", "unix:///nonexistent")).failed(1, "PUSH_FAILED");
     assert!(refusal.contains("need Docker on this machine"), "{refusal}");
@@ -175,7 +175,10 @@ fn a_false_manifest_gets_no_say_in_what_an_image_of_the_host_means() {
             }
         }
     });
-    assert!(matches!(&end, Frame::Failed(failure) if failure.message.contains("other layers")), "{end:?}");
+    assert!(
+        matches!(&end, Frame::Failed(failure) if failure.message.contains("do not match the declared layers")),
+        "{end:?}"
+    );
     let added = fleet.say("add shop --image web:1 --port 80 --url http://shop.test --replicas 2").done();
     assert_ne!(added["spec"]["containers"]["images"][""]["digest"], digest);
     fleet.serves("/", "one");
@@ -211,10 +214,10 @@ fn a_project_is_built_and_stays_with_its_data_and_no_path_of_the_laptop_is_used(
     // The hosts share this machine's files, so a path is missing on them only if it does not exist anywhere.
     let mut at_home = fleet.command(&format!("{add} --build"));
     let refusal = fleet.run(at_home.env("DATA", "~/elsewhere")).failed(3, "AVAILABILITY_HAS_MOUNTS");
-    assert!(refusal.contains("a path of this machine") && !local.path("elsewhere").exists(), "{refusal}");
+    assert!(refusal.contains("a path on this machine") && !local.path("elsewhere").exists(), "{refusal}");
 
     let said = fleet.say(&format!("{add} --build"));
-    for line in ["most free memory", "./data was copied", "shop_cache of this machine is not", "ingress of"] {
+    for line in ["most free memory", "./data was copied", "shop_cache on this machine is not", "ingress on"] {
         assert!(said.text.contains(line), "{line}: {}", said.text);
     }
     let home = said.done()["spec"]["on"].clone();
@@ -242,7 +245,7 @@ fn a_project_is_built_and_stays_with_its_data_and_no_path_of_the_laptop_is_used(
     fleet.say("stop shop").done();
     fleet.say("remove shop --yes").done();
     let said = fleet.say(&format!("{add} --push"));
-    assert!(said.text.contains("which has data of it already"), "{}", said.text);
+    assert!(said.text.contains("which already has its data"), "{}", said.text);
     assert_eq!(said.done()["spec"]["on"], home);
     fleet.serves("/data/row", "live");
 }

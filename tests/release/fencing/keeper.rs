@@ -85,7 +85,7 @@ fn a_stop_closes_the_gate_and_then_signals_and_kills(bed: &EngineBed) {
         node.wait(keeper.hold(polite.clone())).unwrap();
     }
     let outsider = node.launch(None, IDLE);
-    assert!(node.wait(keeper.hold(outsider.clone())).unwrap_err().contains("outside the replica's cgroup"));
+    assert!(node.wait(keeper.hold(outsider.clone())).unwrap_err().contains("outside the replica's v2 cgroup"));
     assert!(node.wait(keeper.detach()).unwrap_err().contains("only an original"));
     assert_eq!((node.gap(&keeper), is_open()), (None, true));
     bed.eventually("the polite container has set its trap", || !node.shared("ready").is_empty());
@@ -155,7 +155,7 @@ fn the_next_node_kills_what_is_not_tied(bed: &EngineBed) {
     let (node, start) = (Node::start(bed.engine(0)), FenceStart { is_tied: false, ..gated() });
     let keeper = node.open(&start);
     let running = node.run(&keeper, STUBBORN);
-    assert!(node.gap(&keeper).unwrap().contains("the workload's tie is off"));
+    assert!(node.gap(&keeper).unwrap().contains("the workload has --tie off"));
     assert_eq!(status(running.pid, "TracerPid"), "0");
     node.engine.hang();
     let node = kill_node_and_keeper(bed, node, &start);
@@ -167,7 +167,7 @@ fn the_next_node_kills_what_is_not_tied(bed: &EngineBed) {
     // The keeper detects the exit even if the container is not tied to it.
     let keeper = node.open(&FenceStart { is_tied: false, ..gated() });
     signal(&node.run(&keeper, IDLE), Signal::KILL);
-    assert_eq!(node.ended(&keeper).failure.unwrap(), "its container has stopped");
+    assert_eq!(node.ended(&keeper).failure.unwrap(), "its container stopped");
 }
 
 fn a_tied_program_behaves_as_usual(bed: &EngineBed) {
@@ -196,7 +196,7 @@ fn a_tied_program_behaves_as_usual(bed: &EngineBed) {
     node.wait(found.handle.signal(main.container.clone(), ProcessSignal::Hup)).unwrap();
     signal(&main, Signal::CONT);
     let end = node.ended(&found.handle);
-    assert_eq!((end.cause, end.failure.unwrap().as_str()), (Cause::Exited, "its program stopped with exit status 7"));
+    assert_eq!((end.cause, end.failure.unwrap().as_str()), (Cause::Exited, "its program exited with status 7"));
     assert!(!is_alive(other.pid));
     node.engine.start();
 }
@@ -274,7 +274,7 @@ fn an_original_is_held_given_back_killed_and_sealed() {
     too_late.deadline.until = MonotonicTime(1);
     let refused = [
         (original(&[first.clone(), FirstProcess { pid: first.pid, ..second.clone() }]), "is not in a cgroup"),
-        (original(&[FirstProcess { container: "docker".to_owned(), ..first.clone() }]), "is not the full id"),
+        (original(&[FirstProcess { container: "docker".to_owned(), ..first.clone() }]), "is not a full container id"),
         (original(&[FirstProcess { stop_signal: Some("NONE".to_owned()), ..first.clone() }]), "unknown stop signal"),
         (too_late, ""),
     ];
@@ -287,7 +287,7 @@ fn an_original_is_held_given_back_killed_and_sealed() {
     let keeper = node.open(&original(&both));
     assert_eq!((keeper.gate(), node.gap(&keeper)), (None, None));
     assert_ne!(status(second.pid, "TracerPid"), "0");
-    assert!(node.wait(node.fence.seal(&workload)).unwrap_err().contains("it runs"));
+    assert!(node.wait(node.fence.seal(&workload)).unwrap_err().contains("it is running"));
     node.wait(keeper.detach()).unwrap();
     assert_eq!(node.ended(&keeper), STOPPED);
     assert!(node.wait(node.fence.find()).unwrap().is_empty());

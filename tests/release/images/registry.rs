@@ -123,8 +123,8 @@ fn an_unchanged_service_with_data_keeps_its_image_when_its_tag_moves() {
     let update = format!("workload set shop --image {database}");
     let kept = format!("db keeps its current image of {database}. To update it: postroad {update}");
     let plan = deploy("set", "green", "missing", "--dry-run");
-    let listed = [kept.as_str(), "~ web: environment.COLOR", "~ web: image", "! web has a gap"];
-    assert!(listed.iter().all(|line| plan.contains(line)) && !plan.contains("db has a gap"), "{plan}");
+    let listed = [kept.as_str(), "~ web: environment.COLOR", "~ web: image", "! web has downtime"];
+    assert!(listed.iter().all(|line| plan.contains(line)) && !plan.contains("db has downtime"), "{plan}");
     assert_eq!(page("web"), "one", "a dry run changes nothing");
     let said = deploy("set", "green", "missing", "");
     assert!(listed.iter().all(|line| said.contains(line)), "{said}");
@@ -169,7 +169,7 @@ fn images_come_from_a_private_registry_by_digest() {
     assert!(second.digest != first.digest && second.upstream != first.upstream, "{second:?}");
     assert_eq!(builder.pin(first.upstream.as_ref().unwrap(), None).unwrap().digest, first.digest);
     let absent = builder.pin(&format!("{REGISTRY}/shop/web:absent"), None).unwrap_err();
-    assert!(!absent.is_transient() && absent.message.contains("cannot pull it"), "{absent:?}");
+    assert!(!absent.is_transient() && absent.message.contains("could not be pulled"), "{absent:?}");
 
     for standby in standbys {
         let refusal = standby.ensure(&first, Some(vec![])).unwrap_err();

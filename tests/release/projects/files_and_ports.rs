@@ -71,7 +71,7 @@ fn check_shows_only_specific_findings_and_lists_unset_variables_together() {
     };
     let short = screen("");
     for expected in
-        ["empty string: A, B, C, D, E, F", "COMPOSE_ENV_FILES", "web: an update has a gap, because it has no"]
+        ["empty string: A, B, C, D, E, F", "COMPOSE_ENV_FILES", "web: updates cause downtime, because it has no"]
     {
         assert_eq!(short.matches(expected).count(), 1, "{short}");
     }
@@ -161,7 +161,7 @@ fn a_workload_that_has_published_nothing_opens_no_port_beside_a_clash() {
     let Some(bed) = bed() else { return };
     workload(&bed, &format!("add shop {} --on ams-1 {SERVED}", project(&bed, "init: false"))).done();
     let changed = workload(&bed, &format!("set shop {} --yes", project(&bed, "ports: ['5432:5432', '80:80']")));
-    assert!(changed.text.contains("none of the project's ports is published"), "{}", changed.text);
+    assert!(changed.text.contains("none of the project's ports are published"), "{}", changed.text);
     changed.done();
     assert_eq!(bed.engine(0).run("docker port shop-web-1"), "");
 }
@@ -206,10 +206,10 @@ fn a_bind_directory_that_has_gone_is_a_problem() {
     let Some(bed) = bed() else { return };
     let place = bed.engine(0).path("place").display().to_string();
     workload(&bed, &format!("add shop {} {SERVED}", project(&bed, &format!("volumes: ['{place}:/place']")))).done();
-    assert!(!workload(&bed, "check shop").text.contains("lacks the source"));
+    assert!(!workload(&bed, "check shop").text.contains("the source of its"));
     bed.engine(0).run("mv place away");
     let checked = workload(&bed, "check shop");
-    assert!(checked.exit == 1 && checked.text.contains("lacks the source of its mount /place"), "{}", checked.text);
+    assert!(checked.exit == 1 && checked.text.contains("the source of its mount /place"), "{}", checked.text);
 }
 
 #[test]

@@ -114,7 +114,7 @@ fn a_service_is_replaced_behind_nginx_from_its_original_and_a_bad_version_stays_
 
     let served = shop.served_during(|| {
         let said = shop.set("2", SERVES, "");
-        assert!(said.text.contains("app has no gap") && !said.text.contains("has a gap"), "{}", said.text);
+        assert!(said.text.contains("app has no downtime") && !said.text.contains("has downtime"), "{}", said.text);
         said.done();
     });
     assert_eq!(served, ["1", "2"]);
@@ -159,7 +159,7 @@ fn the_main_service_overlaps_through_a_reload_and_returns_when_its_trial_fails()
     shop.await_page("2");
 
     let said = shop.say("workload set shop --env COLOUR=blue --detach");
-    assert!(said.text.contains("app has no gap") && said.text.contains("db has a gap"), "{}", said.text);
+    assert!(said.text.contains("app has no downtime") && said.text.contains("db has downtime"), "{}", said.text);
 }
 
 #[test]
@@ -170,7 +170,7 @@ fn a_workload_of_the_fourth_release_follows_its_key_only_after_one_consent() {
     switch(&mut shop.bed.hosts, 0, Release::This);
     for (flags, is_ignored, revision) in [("", true, 1), ("--yes", false, 2), ("", false, 2)] {
         let said = shop.set("1", SERVES, flags);
-        assert_eq!(said.text.contains("stays ignored"), is_ignored, "{}", said.text);
+        assert_eq!(said.text.contains("is ignored until you confirm"), is_ignored, "{}", said.text);
         assert_eq!(said.done()["status"]["revision"], revision);
     }
 }

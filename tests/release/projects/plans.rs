@@ -166,7 +166,7 @@ impl Plan {
         for line in lines.as_array().unwrap().iter().map(|line| line.as_str().unwrap()) {
             let words: Vec<&str> = line.split([' ', ',']).filter(|word| !word.is_empty()).collect();
             match words[..] {
-                ["!", service, "has", "a", "gap", ..] => plan.restarted.extend([service.to_owned()]),
+                ["!", service, "has", "downtime", ..] => plan.restarted.extend([service.to_owned()]),
                 ["~", "it", "recreates", ref services @ ..] => {
                     plan.restarted.extend(services.iter().map(|service| (*service).to_owned()));
                 }

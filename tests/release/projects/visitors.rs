@@ -85,7 +85,7 @@ fn each_address_reaches_its_service_and_port_also_while_the_main_service_is_repl
     all_answer();
     assert!(bed.hosts.say(0, "address list").done().to_string().contains(r#""service":"api""#));
     let refusal = bed.hosts.say(0, "workload set shop --url http://db.test#service=db");
-    assert!(refusal.exit != 0 && refusal.text.contains("has no service db"), "{}", refusal.text);
+    assert!(refusal.exit != 0 && refusal.text.contains("service db, which does not exist"), "{}", refusal.text);
 
     let before = pid(&bed, "app");
     let update = format!("workload set shop --compose {}", write(&bed, &SHOP.replace("sleep 5", "sleep 6")));
