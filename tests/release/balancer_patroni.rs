@@ -23,6 +23,6 @@ fn patroni_is_asked_with_tls_and_its_tag_keeps_reads_away() {
     }
     let doubting = trusting("own.crt");
     until("the refusal of the certificate", || {
-        doubting.status()["no_primary"].as_str()?.contains("none of the configured authorities").then_some(())
+        doubting.status()["no_primary"].as_str()?.contains("not issued by any of the configured CAs").then_some(())
     });
 }

@@ -92,7 +92,7 @@ fn every_transaction_commits_while_the_probe_waits_in_a_full_pool() {
     let output = bench.args(["--no-vacuum", "--client=6", "--transactions=1", "--file"]).arg(script).output().unwrap();
     assert!(output.status.success(), "{output:?}");
     assert_eq!(psql(balancer.rw, "shop", "SELECT count(*) FROM orders").stdout, b"6\n");
-    assert!(balancer.log().contains("makes the probe wait"), "the pool was never full");
+    assert!(balancer.log().contains("but not to the probe"), "the pool was never full");
     balancer.settle("db-1", &["db-2"]);
     assert_eq!(balancer.status()["generation"], 1);
 }
@@ -100,7 +100,7 @@ fn every_transaction_commits_while_the_probe_waits_in_a_full_pool() {
 #[test]
 fn a_pooler_that_holds_or_refuses_sessions_is_alive_unless_it_has_no_server() {
     let Some((mut cluster, poolers, balancer, _)) = pooled() else { return };
-    for (trouble, cure, named) in [("PAUSE", "RESUME", "makes the probe wait"), ("DISABLE", "ENABLE", "is disabled")] {
+    for (trouble, cure, named) in [("PAUSE", "RESUME", "but not to the probe"), ("DISABLE", "ENABLE", "is disabled")] {
         for pooler in &poolers {
             pooler.order(&format!("{trouble} shop"));
         }
@@ -119,7 +119,7 @@ fn a_pooler_that_holds_or_refuses_sessions_is_alive_unless_it_has_no_server() {
         assert_eq!(balancer.status()["generation"], 1, "{trouble} has closed the write connections");
     }
     cluster.stop(0);
-    balancer.reported("db-1", "aside", "probes in a row failed");
+    balancer.reported("db-1", "aside", "consecutive probes failed");
     cluster.promote(1);
     balancer.settle("db-2", &[]);
 }

@@ -82,12 +82,14 @@ fn certificates_are_renewed_through_either_node_and_outlast_an_absent_authority(
     assert!(has_answered(&site, 2), "par-1 has answered no challenge: {}", site.hosts.log(2));
 
     site.pebble = None;
-    let is_absent = |shop: &Value| shop["last_error"].as_str().is_some_and(|it| it.contains("was not reached"));
+    let is_absent = |shop: &Value| shop["last_error"].as_str().is_some_and(|it| it.contains("could not reach the CA"));
     let failed = until(&site, 0, SHOP, |shop| is_absent(shop) && all_show(shop, "acme"));
     assert!(failed["problem"].is_string(), "{failed}");
     let chain = site.chain(1, SHOP).unwrap();
     until(&site, 0, SHOP, |shop| shop["failures"].as_u64() > failed["failures"].as_u64());
-    eventually("an alert is sent", || fs::read_to_string(&alerts).ok().filter(|sent| sent.contains("was not reached")));
+    eventually("an alert is sent", || {
+        fs::read_to_string(&alerts).ok().filter(|sent| sent.contains("could not reach the CA"))
+    });
     assert_eq!(INGRESS.map(|host| site.chain(host, SHOP).unwrap() == chain), [true; 2], "the old one stays in use");
     site.start_authority();
     let renewed = next_certificate(&site, 0, &failed);
@@ -142,7 +144,7 @@ fn refused_nonces_are_tried_again_at_once_and_a_dead_node_in_the_dns_is_named() 
     let has = |shop: &Value, words: &str| shop["problem"].as_str().is_some_and(|problem| problem.contains(words));
     let shop = until(&site, 0, "shop.test", |shop| has(shop, "badNonce"));
     let tries = site.authority_log().matches("POST /sign-me-up").count() as u64;
-    assert!(tries >= 27 && shop["hint"].as_str().unwrap().contains("is its own"), "{tries} tries: {shop}");
+    assert!(tries >= 27 && shop["hint"].as_str().unwrap().contains("is on its side"), "{tries} tries: {shop}");
 
     site.hosts.signal(2, Signal::KILL);
     site.resolve("shop.test", 2);

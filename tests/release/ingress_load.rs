@@ -82,7 +82,7 @@ fn count(hosts: &Hosts, what: &str, host: usize) -> u64 {
 }
 
 fn has_stopped(hosts: &Hosts, host: usize) -> bool {
-    hosts.log(host).contains("a replica of the workload has stopped")
+    hosts.log(host).contains("replica stopped")
 }
 
 #[track_caller]

@@ -265,7 +265,7 @@ fn the_package_runs_a_node_as_its_own_user_from_install_to_purge() {
     let recover = "systemctl stop first postroad; postroad control recover --lost ams-1 --yes";
     host.run(first_step(&host.run(recover)));
     host.until("postroad --json status | grep '\"ams-2\"'");
-    assert!(host.run("postroad service install").starts_with("the package's unit fits"));
+    assert!(host.run("postroad service install").starts_with("the packaged unit already matches"));
 
     // An upgrade reloads a running node, keeps its configuration, and does not start a stopped node.
     let before = host.run(&format!("printf '[workload]\\nrun = \"on\"\\n' >>/etc/postroad/postroad.toml; echo {main}"));
@@ -273,7 +273,7 @@ fn the_package_runs_a_node_as_its_own_user_from_install_to_purge() {
     assert!(install().contains("Warning: postroad.service has not completed its reload"));
     host.run("sed -i '$d' /etc/postroad/postroad.toml");
     assert!(!install().contains("Warning"));
-    host.until("journalctl -u postroad | grep 'reload done'");
+    host.until("journalctl -u postroad | grep 'reload complete'");
     // needrestart evaluates this file after each run of apt, and does not restart units whose value is 0.
     let rules = r#"do "/etc/needrestart/conf.d/postroad.conf"; $rules = $nrconf{override_rc};
         print $rules->{$_} for grep { q(postroad-keeper@1.service) =~ $_ } keys %$rules"#;

@@ -120,7 +120,7 @@ impl Balanced<'_> {
 
 /// Triggers a handover of a standalone balancer, and waits until its new worker responds.
 fn hand_over(balancer: &Balancer) {
-    let taken_over = || balancer.log().matches("balancer taken over from the last worker").count();
+    let taken_over = || balancer.log().matches("took over the balancer from the previous worker").count();
     let before = taken_over();
     kill_process(Pid::from_raw(balancer.supervisor().cast_signed()).unwrap(), Signal::USR2).unwrap();
     until("a new worker", || (taken_over() > before).then_some(()));

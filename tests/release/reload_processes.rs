@@ -66,7 +66,7 @@ fn a_replica_runs_on_through_a_new_program_a_reload_and_a_crash_of_the_worker() 
     assert_eq!(epoch_at(&hosts, "reloaded"), epoch, "{}", hosts.log(HOLDER));
     hosts.say(0, "workload reload api").done();
     eventually("the new worker's signal has arrived", || output(&hosts).find(&format!("hangup in {epoch}")));
-    assert!(!hosts.log(HOLDER).contains("cannot read what the last worker"), "{}", hosts.log(HOLDER));
+    assert!(!hosts.log(HOLDER).contains("cannot read a replica's state"), "{}", hosts.log(HOLDER));
 
     kill_process(hosts.worker(HOLDER), Signal::KILL).unwrap();
     hosts.until(HOLDER, "status", |status: &Value| status["process"]["restarts"] == 1);

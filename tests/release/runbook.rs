@@ -143,7 +143,10 @@ impl Runbook {
         let (file, key) = (self.path("nightly.backup"), self.path("backup.key"));
         let checked = self.hosts.command(AMS, &["restore", &file, "--check", "--identity", &key]).output().unwrap();
         let checked = String::from_utf8(checked.stdout).unwrap();
-        assert!(checked.contains("ams-1 at 127.") && checked.contains("intact, and no authority was"), "{checked}");
+        assert!(
+            checked.contains("ams-1 at 127.") && checked.contains("intact, and the authority was not"),
+            "{checked}"
+        );
         let answer = format!("--authority-passphrase-file {}", self.path("passphrase"));
         let as_other = self.hosts.say(AMS, &format!("restore {file} --identity {key} --name web-1 {answer} {rest}"));
         assert!(as_other.failed(3, "NAME_TAKEN").contains("--name ams-1"));
@@ -327,7 +330,7 @@ fn the_runbook_brings_a_fleet_back_from_every_loss() {
     let audit = book.run(AMS, "audit", "").to_string();
     assert!(audit.contains("forcibly removed and its certificates revoked; link db has one consumer less"), "{audit}");
     let again = book.hosts.say(AMS, "node remove web-1 --force --yes").failed(3, "NODE_UNKNOWN");
-    assert!(again.contains("because it was removed"), "{again}");
+    assert!(again.contains(r#"\"web-1\" was removed"#), "{again}");
     for list in ["node list", "link list", "workload list"] {
         assert!(!book.run(AMS, list, "").to_string().contains("web-1"), "{list}");
     }

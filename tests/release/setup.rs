@@ -96,7 +96,7 @@ fn a_server_sets_itself_up_and_another() {
 /// Runs a command on a terminal, and types these passwords. The command must prompt for each. Returns the screen.
 #[track_caller]
 fn run_with_passwords(datacenter: &Datacenter, command: &str, passwords: &[&str]) -> String {
-    const PROMPT: &str = "Password of careful for sudo on ";
+    const PROMPT: &str = "sudo password for careful on ";
     let mut terminal = datacenter.terminal(command);
     for (earlier, password) in passwords.iter().enumerate() {
         let asked =
@@ -121,7 +121,7 @@ fn a_login_may_need_a_password_for_sudo_or_a_slow_jump_host() {
     }
     let setup = format!("postroad setup harbour careful@ams-1 careful@fra-1 {UNATTENDED}");
     let screen = run_with_passwords(&datacenter, &setup, &["mistyped", PASSWORD]);
-    assert!(screen.contains("later commands need a terminal"));
+    assert!(screen.contains("later commands will also need a terminal"));
     run_with_passwords(&datacenter, "echo hush | postroad secret set token", &[PASSWORD]);
     run_with_passwords(&datacenter, "postroad --node fra-1 config show", &[PASSWORD]);
     // sudo logs each command line.
@@ -131,7 +131,7 @@ fn a_login_may_need_a_password_for_sudo_or_a_slow_jump_host() {
     let refused = datacenter.attempt(LAPTOP, "postroad --node ams-1 node list");
     let said = refused.said();
     assert!(refused.exit == Some(4) && said.contains("no terminal"), "{said}");
-    let (rule, rest) = said.split_once("put \"").unwrap().1.split_once("\" into ").unwrap();
+    let (rule, rest) = said.split_once("add \"").unwrap().1.split_once("\" to ").unwrap();
     let file = rest.split_whitespace().next().unwrap();
     datacenter.run("ams-1", &format!("echo '{rule}' >{file}"));
     datacenter.run(LAPTOP, "postroad --node ams-1 node list");
@@ -142,5 +142,5 @@ fn a_login_may_need_a_password_for_sudo_or_a_slow_jump_host() {
     // A different user gets a separate connection.
     let listed = datacenter.attempt(LAPTOP, "postroad --context dead,admin@ams-1 node list");
     let said = listed.said();
-    assert!(listed.exit == Some(0) && said.contains("dead did not answer before admin@ams-1"), "{said}");
+    assert!(listed.exit == Some(0) && said.contains("dead was slower to respond than admin@ams-1"), "{said}");
 }

@@ -24,7 +24,7 @@ fn a_replica_of_the_second_release_goes_on_and_the_next_one_gets_a_unit() {
     // Restart with the old unit first, and then with the new units.
     host.run("ln -sf /run/test/postroad /usr/local/bin/postroad; systemctl restart postroad");
     host.until(RUNS);
-    host.until("journalctl -u postroad | grep 'not installed for workloads'");
+    host.until("journalctl -u postroad | grep 'installed without workload support'");
     host.follow("postroad service install", "To start it");
     host.until(RUNS);
     assert_eq!(host.run("cat /srv/started"), started);

@@ -93,7 +93,7 @@ fn a_bad_release_stops_at_the_first_node_and_the_hint_leads_on() {
     fs::write(archive.with_added_extension("minisig"), key.sign(&program)).unwrap();
     start(&archive).failed(3, "RELEASE_SIGNATURE_INVALID");
     let printed = hosts.command(CONTROL, &["update", "start"]).arg(&archive).output().unwrap();
-    assert!(!format!("{printed:?}").contains("replaces the program"), "{printed:?}");
+    assert!(!format!("{printed:?}").contains("will be installed on"), "{printed:?}");
     cut_off(&good(), 1_000);
     start(&archive).failed(3, "RELEASE_DAMAGED");
     start(&key.pack(&directory, NEXT, "pdp11", &program)).failed(3, "RELEASE_ARCHITECTURE");
@@ -108,7 +108,7 @@ fn a_bad_release_stops_at_the_first_node_and_the_hint_leads_on() {
     let broken = key.pack(&directory, NEXT, ARCH, &script(&directory, "echo no libc >&2; exit 127"));
     fails_on_the_first_node(&broken, "RELEASE_NOT_STARTING", "no libc");
     let failing = key.pack(&directory, NEXT, ARCH, &failing_program(&directory, NEXT));
-    fails_on_the_first_node(&failing, "RELEASE_NOT_STARTING", "has kept its program");
+    fails_on_the_first_node(&failing, "RELEASE_NOT_STARTING", "kept its current binary");
     fs::write(small_disk.join("other"), vec![1; SPARE_BYTES as usize]).unwrap();
     fails_on_the_first_node(&good(), "RELEASE_NO_SPACE", "free");
 
@@ -123,7 +123,7 @@ fn a_bad_release_stops_at_the_first_node_and_the_hint_leads_on() {
     hosts.signal(CONTROL, Signal::KILL);
     hosts.start(CONTROL);
     let status = hosts.until(CONTROL, "status", |status| status["process"]["release"] == NEXT);
-    assert!(status["process"]["why"].as_str().unwrap().contains("an update has installed"), "{status}");
+    assert!(status["process"]["why"].as_str().unwrap().contains("an update installed release"), "{status}");
 }
 
 #[test]
@@ -150,7 +150,7 @@ fn an_update_is_repeated_for_a_node_that_has_lost_it_and_is_restored_paused_aban
     until_releases(&hosts, [RELEASE; 2]);
     for verb in ["restore --yes", "retry"] {
         let again = hosts.say(CONTROL, &format!("update {verb}"));
-        assert!(again.exit == 0 && again.json["warnings"].to_string().contains("nothing has changed"), "{again:?}");
+        assert!(again.exit == 0 && again.json["warnings"].to_string().contains("nothing changed"), "{again:?}");
     }
     hosts.say(CONTROL, "update confirm --yes").failed(3, "UPDATE_NONE");
 
@@ -163,7 +163,7 @@ fn an_update_is_repeated_for_a_node_that_has_lost_it_and_is_restored_paused_aban
     assert_eq!(hosts.say(CONTROL, "update pause").done()["run"]["state"], "paused");
     let abandoned = hosts.command(CONTROL, &["update", "abandon", "--yes"]).output().unwrap();
     let said = String::from_utf8_lossy(&abandoned.stdout);
-    assert!(said.contains("is abandoned: 0 of 2 nodes done; the release runs on web-1"), "{abandoned:?}");
+    assert!(said.contains("is abandoned: 0 of 2 nodes done; the new release is running on web-1"), "{abandoned:?}");
     assert_eq!(hosts.say(CONTROL, "update confirm --yes").done()["level"], postroad_core::level::Level::NEWEST.0);
     hosts.say(CONTROL, "update restore --yes").failed(3, "UPDATE_FINAL");
     let audit = hosts.say(CONTROL, "audit").done().to_string();

@@ -7,6 +7,8 @@ use postroad_test_support::{
 };
 use rustix::process::Signal;
 
+use crate::rolling::reports_unreadable_data;
+
 #[test]
 fn nodes_that_are_upgraded_without_a_control_plane_keep_their_links() {
     for release in [Release::First, Release::Second, Release::Third, Release::Fourth, Release::Fifth] {
@@ -24,7 +26,7 @@ fn nodes_that_are_upgraded_without_a_control_plane_keep_their_links() {
         for host in [2, 1, 3] {
             switch(&mut hosts, host, Release::This);
             Flow::open(link);
-            assert!(!hosts.log(host).contains("unreadable"), "{}", hosts.log(host));
+            assert!(!reports_unreadable_data(&hosts.log(host)), "{}", hosts.log(host));
         }
 
         hosts.programs[0] = Release::This.program();

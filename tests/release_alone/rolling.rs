@@ -55,6 +55,11 @@ fn assert_behind(fleet: &UpgradedFleet, control: usize, behind: &[usize]) {
     }
 }
 
+/// Whether a node logged that it cannot read its stored state. Earlier releases always use the word "unreadable".
+pub(crate) fn reports_unreadable_data(log: &str) -> bool {
+    ["unreadable", "cannot read the stored", "cannot read the node's identity"].iter().any(|text| log.contains(text))
+}
+
 /// Rolls back one node of the upgraded cluster, checks that it works, and upgrades it again.
 fn go_back(fleet: &mut UpgradedFleet, host: usize) {
     assert_behind(fleet, 2, &[]);
@@ -64,7 +69,7 @@ fn go_back(fleet: &mut UpgradedFleet, host: usize) {
         fleet.elect(host);
     }
     fleet.change_everything(2);
-    assert!(!fleet.hosts.log(host).contains("unreadable"), "{}", fleet.hosts.log(host));
+    assert!(!reports_unreadable_data(&fleet.hosts.log(host)), "{}", fleet.hosts.log(host));
     change_release(fleet, host, Release::This);
 }
 
@@ -159,7 +164,7 @@ fn upgrade_and_go_back(release: Release, level: u64) {
     fleet.elect(0);
     fleet.change_everything(2);
     for host in [0, DB] {
-        assert!(!fleet.hosts.log(host).contains("unreadable"), "{}", fleet.hosts.log(host));
+        assert!(!reports_unreadable_data(&fleet.hosts.log(host)), "{}", fleet.hosts.log(host));
     }
     fleet.stop();
 }

@@ -50,14 +50,14 @@ fn a_node_in_the_packages_sandbox_is_updated_and_keeps_the_release_until_a_packa
 
     host.until("postroad update start /srv/next.tar.gz --no-wait");
     host.until("postroad update status | tee /dev/stderr | grep -E 'has (finished|failed)'");
-    until_status(&host, "because an update has installed release 0.5.1");
+    until_status(&host, "because an update installed release 0.5.1");
     until_status(&host, &format!("this command is release {RELEASE}"));
     until_supervisor_runs(&host, installed);
     assert_eq!(host.run(&format!("systemctl is-active -q postroad; echo {MAIN}")), main);
     host.until("systemctl show --value -p StatusText postroad | grep -x 'Worker [0-9]* runs release 0.5.1'");
 
     host.run("systemctl restart postroad");
-    until_status(&host, "because an update has installed release 0.5.1");
+    until_status(&host, "because an update installed release 0.5.1");
     until_supervisor_runs(&host, installed);
 
     install(&host, "/run/test/postroad");
@@ -67,7 +67,7 @@ fn a_node_in_the_packages_sandbox_is_updated_and_keeps_the_release_until_a_packa
     assert!(install(&host, newer).starts_with("Warning: postroad.service has not completed its reload"));
     host.run("sed -i '$d' /etc/postroad/postroad.toml");
     assert_eq!(install(&host, newer), "");
-    host.run("postroad status --verbose | tee /dev/stderr | grep -F 'runs /usr/bin/postroad, because'");
+    host.run("postroad status --verbose | tee /dev/stderr | grep -F 'running /usr/bin/postroad, because'");
     until_supervisor_runs(&host, "/usr/bin/postroad");
     assert!(!host.run("postroad status --verbose || true").contains("this command is release"));
     assert_eq!(host.run("systemctl show --value -p NRestarts postroad"), "0");

@@ -104,7 +104,7 @@ fn a_site_without_data_gets_its_image_back_on_every_host() {
     }
     await_moment(&bed.hosts, "site", "backup");
     let failed = bed.hosts.say(0, "backups run site");
-    assert!(failed.exit == 1 && failed.text.contains("lacks the image site:1"), "{}", failed.text);
+    assert!(failed.exit == 1 && failed.text.contains("does not include the image site:1"), "{}", failed.text);
 
     let restored = bed.hosts.say(0, "workload restore site --at latest").done();
     let first = backup["last"]["snapshot"].as_str().unwrap();

@@ -94,7 +94,7 @@ fn the_hints_lead_from_a_reinstalled_host_and_from_a_lost_majority_to_a_running_
     let recover = advice(&hint(&hosts, "CONTROL_NO_LEADER"), "control recover");
     hosts.until(0, "status", |status| status["can_lose"]["relays"] == 0);
     let status = text(&hosts, 0, "status --verbose");
-    assert!(status.contains("may be old") && !status.contains("3 of 3 voting"), "{status}");
+    assert!(status.contains("the node's own view") && !status.contains("3 of 3 voting"), "{status}");
     hosts.signal(0, Signal::TERM);
     let next = text(&hosts, 0, &format!("{recover} --yes"));
     assert!(next.contains(" node re-enroll ams-2"), "{next}");

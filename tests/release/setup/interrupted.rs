@@ -9,14 +9,14 @@ use postroad_test_support::datacenter::{
 
 /// The endings of the lines that announce the steps.
 const STEPS: [&str; 8] = [
-    "installing the program",
+    "installing the binary",
     "checking the ports from the other hosts",
     "writing the configuration",
     "creating the cluster",
     "joining",
     "starting the node",
-    "giving it a vote",
-    "waiting until all nodes are ready",
+    "promoting it to a voter",
+    "waiting for all nodes to become ready",
 ];
 
 fn next_step(screen: &str, cut_at: &BTreeSet<String>) -> Option<String> {

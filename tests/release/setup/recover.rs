@@ -51,17 +51,17 @@ systemd-run --quiet /srv/s3/weed server -dir=/srv/s3 -ip=127.0.0.1 -ip.bind=127.
 /// Substrings of the lines that announce the steps.
 const STEPS: [&str; 14] = [
     "making it the only control node",
-    "declaring off",
-    ": promoting ",
-    "installing the program",
+    "marking as powered off",
+    "shop: promoting ",
+    "installing the binary",
     "writing the configuration",
     "restoring the cluster",
-    "giving it what the other hosts have",
+    "copying the configuration of the other hosts",
     ": joining",
     "starting the node",
-    "giving it a vote",
-    "waiting until all nodes are ready",
-    "waiting until the workloads run",
+    "promoting it to a voter",
+    "waiting for all nodes to become ready",
+    "waiting for the workloads to start",
     " for its data",
     ": restoring its backup",
 ];
@@ -169,10 +169,10 @@ fn a_lost_owner_is_replaced_with_its_settings_and_deploy_keys() {
     // A host that responds is not declared off, and neither is a running host that is unreachable only over SSH.
     let command = format!("postroad recover harbour --off ams-1=root@lon-1 {UNATTENDED}");
     let refused = datacenter.attempt(LAPTOP, &command);
-    assert!(refused.exit == Some(3) && refused.said().contains("answers over ssh"), "{}", refused.said());
+    assert!(refused.exit == Some(3) && refused.said().contains("responds over SSH"), "{}", refused.said());
     datacenter.run("ams-1", "systemctl stop ssh");
     let refused = datacenter.attempt(LAPTOP, &command);
-    assert!(refused.exit == Some(3) && refused.said().contains("answers the leader"), "{}", refused.said());
+    assert!(refused.exit == Some(3) && refused.said().contains("responding to the leader"), "{}", refused.said());
     until_served(&datacenter, Some("ams-1"), ROWS);
 
     lose(&datacenter, &["ams-1"]);

@@ -52,12 +52,12 @@ fn lost_hosts_are_replaced_at_format_levels_3_and_4_and_the_update_is_confirmed(
     datacenter.run(LAPTOP, "./interim upgrade --yes");
     assert_level(&datacenter, 3);
     let list = datacenter.run(LAPTOP, "postroad node list");
-    assert!(list.contains("postroad update confirm") && !list.contains("a day"), "{list}");
+    assert!(list.contains("postroad update confirm") && !list.contains("one day"), "{list}");
 
     let advice = lose_and_ask(&datacenter, "fra-1");
     let said = datacenter.run(LAPTOP, &format!("{} {UNATTENDED} 2>&1", advice.replace("TARGET", "root@lon-1")));
     println!("{said}");
-    assert!(said.contains("can no longer be undone"), "the plan warns about the new level");
+    assert!(said.contains("no longer be able to roll back"), "the plan warns about the new level");
     datacenter.until_complete(LAPTOP, &["ams-1", "fra-1", "par-1"]);
     until_served(&datacenter, Some("lon-1"), "version 1");
     assert_level(&datacenter, 4);

@@ -44,7 +44,7 @@ fn a_project_goes_on_under_compose_on_its_owner_alone() {
 
     datacenter.control(&["off", "par-1"]);
     let refused = datacenter.attempt(LAPTOP, "postroad uninstall harbour --yes");
-    assert!(refused.exit == Some(4) && refused.said().contains("could run twice"), "{}", refused.said());
+    assert!(refused.exit == Some(4) && refused.said().contains("could end up running twice"), "{}", refused.said());
     datacenter.control(&["boot", "par-1"]);
     datacenter.until_complete(LAPTOP, datacenter.servers());
     assert_eq!(datacenter.server_of("shop"), "ams-1");

@@ -42,12 +42,12 @@ fn the_previous_release_is_upgraded_despite_interruptions_and_both_programs_go_b
     datacenter.run(LAPTOP, &format!("{} {UNATTENDED}", SETUP.replacen("postroad", "./previous", 1)));
     let configuration = datacenter.run("fra-1", CONFIGURATION);
 
-    interrupt_after(&datacenter, &["fra-1: trusting"]);
-    interrupt_after(&datacenter, &["starting the update", "prepares", "is observed before other nodes"]);
+    interrupt_after(&datacenter, &["fra-1: adding the temporary signing key"]);
+    interrupt_after(&datacenter, &["starting the update", "is preparing", "is under observation"]);
     println!("{}", datacenter.run(LAPTOP, "postroad upgrade --yes 2>&1"));
     assert_all_run(&datacenter, RELEASE);
     assert_eq!(datacenter.run("fra-1", CONFIGURATION), configuration);
-    assert!(datacenter.run(LAPTOP, "postroad upgrade").starts_with("Nothing had to be changed"));
+    assert!(datacenter.run(LAPTOP, "postroad upgrade").starts_with("No changes were needed"));
 
     // This puts par-1 in the state that a signed update leaves.
     datacenter.run("par-1", "mv /usr/local/lib/postroad/before-* /usr/local/bin/postroad");

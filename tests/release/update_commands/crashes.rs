@@ -27,7 +27,7 @@ fn a_release_whose_worker_crashes_fails_at_the_first_node() {
     hosts.until(CONTROL, "update status", |status| status["run"]["nodes"][0]["phase"] == "observing");
     crash(&hosts, WEB);
     let said = start.end().failed(1, "UPDATE_FAILED");
-    assert!(said.contains("failed at web-1") && said.contains("restarted") && said.contains("SIGKILL"), "{said}");
+    assert!(said.contains("failed on web-1") && said.contains("restarted") && said.contains("SIGKILL"), "{said}");
     let nodes = &hosts.say(CONTROL, "update status").done()["run"]["nodes"];
     assert_eq!([&nodes[0]["runs"], &nodes[1]["runs"]], [NEXT, RELEASE]);
 }
@@ -66,7 +66,7 @@ fn a_worker_that_keeps_crashing_is_named_by_a_problem_an_alert_and_the_diagnosis
         for _ in 0..3 {
             crash(&hosts, host);
         }
-        let words = format!("the worker of node {name} was restarted 3 times");
+        let words = format!("the worker on node {name} restarted 3 times");
         let is_named = |found: &Value| found.to_string().contains(&words);
         for asked in [host, CONTROL] {
             until("the problem", || is_named(&hosts.say(asked, "status").json).then_some(()));
