@@ -70,7 +70,7 @@ fn a_command_runs_as_a_part_of_a_process_replica() {
     mark.ends();
     let cut = child.wait_with_output().unwrap();
     assert_eq!(cut.status.code(), Some(4), "{cut:?}");
-    assert!(String::from_utf8_lossy(&cut.stderr).contains("its output is incomplete"), "{cut:?}");
+    assert!(String::from_utf8_lossy(&cut.stderr).contains("the output is incomplete"), "{cut:?}");
 
     cluster.0.start(1);
     let hosts = &cluster.0;
@@ -138,7 +138,7 @@ fn the_output_of_all_replicas_is_merged_by_time() {
     let third = time::OffsetDateTime::from_unix_timestamp_nanos(i128::from(times[2]) * 1_000_000).unwrap();
     let third = third.format(&time::format_description::well_known::Rfc3339).unwrap();
     assert_eq!(text(&["--since", &third]), "fra-1: three\nams-1: four\n");
-    assert!(text(&["--since", "1h"]).starts_with(&format!("{all}warning: --since leaves out")));
+    assert!(text(&["--since", "1h"]).starts_with(&format!("{all}warning: --since skipped lines")));
     hosts.say(0, "workload logs app --service web").failed(2, "USAGE");
 
     let mut following = logs(&["--follow", "--lines", "1"]).stdout(Stdio::piped()).spawn().unwrap();

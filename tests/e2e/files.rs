@@ -264,7 +264,7 @@ fn new_workloads_start_side_by_side_and_nothing_is_begun_after_a_failure() {
     write_workload(&hosts, "b", "/bin/sleep 600");
     let output = say(&hosts, "apply f --yes");
     let at = |line: &str| output.text.find(line).unwrap_or_else(|| panic!("no {line:?} in {}", output.text));
-    assert!(at("workload b is added") < at("workload a runs on"), "{}", output.text);
+    assert!(at("workload b added") < at("workload a is running on"), "{}", output.text);
     assert_eq!(output.done()["applied"], 2);
 
     write_workload(&hosts, "c", "/bin/false");
@@ -280,14 +280,14 @@ fn new_workloads_start_side_by_side_and_nothing_is_begun_after_a_failure() {
     let text = String::from_utf8_lossy(&output.stdout);
     assert_eq!(output.status.code(), Some(5), "{text}");
     let stop = format!(
-        "apply has stopped at workload c in {files}/workloads/c.toml; 1 of 4 changes were made; also added, and not \
-         seen to run: e. Run it again to go on"
+        "apply stopped at workload c in {files}/workloads/c.toml; 1 of 4 changes were applied; also added, but not \
+         confirmed to be running: e. Run it again to resume"
     );
-    assert!(text.contains("workload d runs on") && text.contains(&stop), "{text}");
+    assert!(text.contains("workload d is running on") && text.contains(&stop), "{text}");
     assert_eq!(planned(&say(&hosts, "plan f --prune")), ["remove server other"]);
     let again = say(&hosts, "apply f --yes --prune");
     let warnings = again.json["warnings"].to_string();
-    assert!(warnings.contains("workload e is as its file says, but was found down"), "{warnings}");
+    assert!(warnings.contains("workload e matches its file, but is down"), "{warnings}");
     assert!(!warnings.contains("workload d"), "{warnings}");
     assert_eq!(again.done()["applied"], 1);
     // An overlong reason is shortened in the middle, which preserves the cause at its end.
@@ -303,19 +303,19 @@ fn an_error_in_any_file_names_its_line_and_key_and_nothing_is_applied() {
     let before = audit(&hosts);
     let job = |lines: &str| format!("[workload]\nname = \"b\"\nrun = \"/a\"\n{lines}\n");
     for (file, text, expected) in [
-        ("links/b.toml", link("a", 1), "b.toml:2:8: link.name: a is also the name in f/links/a.toml"),
+        ("links/b.toml", link("a", 1), "b.toml:2:8: link.name: the name a is already used in f/links/a.toml"),
         ("links/b.toml", link("b", port), "b.toml:5:9: from.fra-1: "),
         ("links/b.toml", link("b", 1).replace("fra-1", "fra1"), "b.toml:5:8: from.fra1: harbour has no node fra1"),
-        ("links/b.toml", link("b", 1).replace("[from]", "spred = 1\n[from]"), "b.toml:4:1: link.spred is unknown"),
+        ("links/b.toml", link("b", 1).replace("[from]", "spred = 1\n[from]"), "b.toml:4:1: unknown key link.spred"),
         ("links/b.toml", link("b", 1).replace("[from]", "spread = 9\n[from]"), "b.toml:4:10: link.spread: "),
         (
             "links/b.toml",
             link("b", 1).replace(&filled("par-1=127.0.0.1:CLOSED"), "par-1"),
             "b.toml:3:6: link.to is \"par-1\"",
         ),
-        ("links/b.toml", job(""), "b.toml:1:2: section [workload] is unknown"),
+        ("links/b.toml", job(""), "b.toml:1:2: unknown section [workload]"),
         ("links/b.toml", "<<<<<<< HEAD\n".to_owned(), "b.toml:1:"),
-        ("servers/b.toml", "[server]\nname = \"b\"\n".to_owned(), "b.toml:2:8: server.name: nobody could probe b"),
+        ("servers/b.toml", "[server]\nname = \"b\"\n".to_owned(), "b.toml:2:8: server.name: b cannot be probed"),
         (
             "balancers/b.toml",
             "[balancer]\nname = \"b\"\non = \"fra-1\"\n[to]\na = \"a\"\n".to_owned(),
@@ -387,7 +387,11 @@ fn files_are_read_as_people_save_them_and_an_export_keeps_their_edits() {
     say(&hosts, "export f").failed(3, "NOT_CONFIRMED");
     assert_eq!((read(&hosts, "f/links/db.toml"), read(&hosts, "f/cluster.toml")), (edited.clone(), settings.clone()));
     let output = say(&hosts, "export f --yes");
-    assert!(output.json["warnings"][0].as_str().unwrap().contains("the cluster has no link new"), "{}", output.text);
+    assert!(
+        output.json["warnings"][0].as_str().unwrap().contains("link new does not exist in the cluster"),
+        "{}",
+        output.text
+    );
     let expected = edited.replace("3 # for the night", "4 # for the night\r\nreserved = true");
     assert_eq!(read(&hosts, "f/links/db.toml"), expected);
     assert_eq!(read(&hosts, "f/cluster.toml"), settings + "health_quorum = 4\n");

@@ -74,7 +74,7 @@ fn has(status: &Value, code: &str) -> bool {
 fn three_hosts_that_can_lose_any_one_are_ok() {
     let hosts = fleet();
     let is_well = |text: &str| text.starts_with("harbour · ok · 3 nodes up\n");
-    let survives = |text: &str| is_well(text) && text.ends_with("It survives the loss of any one host.\n");
+    let survives = |text: &str| is_well(text) && text.ends_with("The cluster can survive the loss of any one host.\n");
     let (exit, text) = screen(&hosts, &["status"], survives);
     assert_eq!((exit, text.lines().count()), (Some(0), 6), "{text}");
     assert!(line_of(&text, "shop").contains(" running ") && line_of(&text, "shop").ends_with(URL), "{text}");
@@ -82,12 +82,12 @@ fn three_hosts_that_can_lose_any_one_are_ok() {
     // This is the page that the console shows. Losing a second relay would end the lease.
     hosts.until(0, "diagnose", |found| {
         let page = &found["overview"];
-        page["sentence"] == "ok. It survives the loss of any one host." && page["can_lose"]["relays"] == 1
+        page["sentence"] == "ok. The cluster can survive the loss of any one host." && page["can_lose"]["relays"] == 1
     });
     assert_eq!(hosts.say(0, "alert list").done()["open"], json!([]));
 
     let (_, text) = screen(&hosts, &["diagnose"], |text| text.contains("13 checks passed"));
-    assert!(text.contains("off the control nodes") && text.lines().count() <= 20, "{text}");
+    assert!(text.contains("can slow down the control plane") && text.lines().count() <= 20, "{text}");
 
     // A workload that cannot move is shown as an exception on its own line, and does not count as a cluster problem.
     let add = ["workload", "add", "db", "--run", "/bin/sleep 600", "--on", "fra-1", "--prove-after", "1"];
@@ -111,7 +111,7 @@ fn a_workload_that_is_down_is_not_said_to_survive() {
     hosts.say(0, "workload restart shop");
     let (_, text) = screen(&hosts, &["status"], |text| line_of(text, "shop").contains(" down "));
     assert!(!text.contains("survives"), "{text}");
-    let verdict = "No healthy replica of shop is known to run, even without a further loss.";
+    let verdict = "No healthy replica of shop is known to run, even with no further failures.";
     screen(&hosts, &["status"], |text| text.contains(verdict));
     hosts.until(0, "diagnose", |found| found["overview"]["sentence"].as_str().unwrap().ends_with(verdict));
     hosts.say(0, "workload stop shop").done();
@@ -128,7 +128,7 @@ fn a_dead_host_is_one_problem() {
     let (exit, text) = screen(&hosts, &["status"], |text| problem_count(text) == 1 && text.contains(" running "));
     assert!(exit == Some(1) && text.starts_with("harbour · degraded · 2 of 3 nodes up\n"), "{text}");
     assert!(text.contains(&format!("✗ control node {} ", NAMES[dead])), "{text}");
-    assert!(text.contains("It cannot lose a host now"), "{text}");
+    assert!(text.contains("No redundancy left"), "{text}");
     screen(&hosts, &["status", "--verbose"], |text| codes.iter().all(|code| text.contains(code)));
     let step = format!("\n2. relay {}: ", NAMES[dead]);
     screen(&hosts, &["diagnose"], |text| text.contains(&step) && !text.contains("\n4. "));

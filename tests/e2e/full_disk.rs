@@ -58,7 +58,7 @@ fn a_replica_is_not_stopped_for_a_move_to_a_node_that_cannot_write() {
     refused.failed(3, "AVAILABILITY_NODE_UNFIT");
     assert_eq!(replica(&hosts.say(0, "workload show app").done()), replica(&added));
     let checked = hosts.say(0, "workload check app").text;
-    assert!(checked.contains("See why par-1 does not vote"), "{checked}");
+    assert!(checked.contains("Find out why par-1 is not voting"), "{checked}");
 
     fleet.bed.engine(PAR).run(&format!("rm {}/ballast", small_disk(&fleet)));
     hosts.until(0, "workload show app", |workload| workload["status"]["next"] == "par-1");

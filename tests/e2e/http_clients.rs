@@ -98,12 +98,12 @@ fn requests_reach_their_workload_however_clients_write_them() {
 
     let set = site.hosts.say(0, "workload set shop --from ams-1=http://a.test/shop/*");
     assert!(set.text.contains("no longer serves http://a.test/shop, http://*.b.test"), "{}", set.text);
-    assert!(set.text.contains("matches only a *"), "{}", set.text);
+    assert!(set.text.contains("* is not a wildcard in a path"), "{}", set.text);
 
     // Like libcurl between two requests, this client does not read, so it never acknowledges the GOAWAY.
     let _not_reading = site.get_over_http2("/");
     site.hosts.signal(0, rustix::process::Signal::TERM);
-    assert!(!site.hosts.log(0).contains("are cut off"), "{}", site.hosts.log(0));
+    assert!(!site.hosts.log(0).contains("aborting HTTP requests"), "{}", site.hosts.log(0));
 }
 
 #[test]
@@ -163,7 +163,7 @@ fn a_request_past_a_limit_gets_the_status_of_that_limit() {
     assert_eq!((rest(late_head).status(), rest(late_body).status()), (408, 408));
     eventually("the log names the limit of each head that was refused", || {
         let log = site.hosts.log(0);
-        log.contains("larger than http.header_bytes_max")
-            && log.contains("takes longer than http.client_timeout_seconds")
+        log.contains("exceeds http.header_bytes_max")
+            && log.contains("did not arrive within http.client_timeout_seconds")
     });
 }

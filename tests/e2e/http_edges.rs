@@ -195,7 +195,7 @@ fn only_named_balancers_say_who_the_visitor_is() {
     for header in ["", "PROXY TCP4 192.0.2.1\r\n", &format!("PROXY UNKNOWN {}\r\n", "x".repeat(100))] {
         assert!(ask(9, header).read_exact(&mut [0]).is_err(), "{header}");
     }
-    eventually("the log says why", || site.hosts.log(0).contains("without a PROXY header"));
+    eventually("the log says why", || site.hosts.log(0).contains("did not start with a PROXY header"));
 
     // A client may have two connections per allowed request, regardless of the other clients behind the same load
     // balancer.

@@ -49,13 +49,13 @@ fn listed(site: &IngressSite, state: &str, why: &str) -> Value {
 #[test]
 fn a_link_shows_the_operators_page_until_its_service_runs() {
     let Some((site, port)) = published() else { return };
-    listed(&site, "failing", "target is not reached");
+    listed(&site, "failing", "target was not reached");
     for answer in [ask(&site, "POST /"), ask(&site, "GET /")] {
         assert!(answer.status() == 503 && answer.0.ends_with(PAGE), "{answer:?}");
         let headers = ["content-type", "cache-control", "retry-after"].map(|name| answer.header(name).concat());
         assert_eq!(headers, ["text/html; charset=utf-8", "no-store", "2"]);
     }
-    eventually("the second request has waited less", || site.hosts.log(0).contains("waited in vain"));
+    eventually("the second request has waited less", || site.hosts.log(0).contains("an earlier request timed out"));
 
     let _service = serve(&site, port);
     listed(&site, "ok", "");
@@ -67,14 +67,14 @@ fn a_link_shows_the_operators_page_until_its_service_runs() {
 
     // Move the target to the ingress's own host, and give an address to a node that has no HTTP ports.
     site.hosts.say(0, "link set wiki --to ams-1 --from db-1=http://a.test --from db-1=http://b.test").done();
-    assert_eq!(listed(&site, "failing", "accepts no HTTP requests")["node"], "db-1");
-    site.hosts.until(0, "status", |it| it["problems"].to_string().contains("db-1 reports: link wiki does not listen"));
+    assert_eq!(listed(&site, "failing", "does not accept HTTP requests")["node"], "db-1");
+    site.hosts.until(0, "status", |it| it["problems"].to_string().contains("on db-1, link wiki cannot listen"));
     assert_eq!(ask(&site, "POST /").json()["port"], port);
     site.hosts.say(0, "link set wiki --no-from db-1").done();
     site.hosts.until(0, "status", |it| !it["problems"].to_string().contains("LINK_"));
 
     fs::remove_file(site.hosts.path("pages/wiki.html")).unwrap();
-    assert!(site.hosts.say(0, "config check").text.contains("it has no page"));
+    assert!(site.hosts.say(0, "config check").text.contains("it contains no error pages"));
 }
 
 // AV-14
@@ -93,11 +93,11 @@ fn an_address_moves_from_a_link_to_a_workload_without_a_failed_request() {
         let operator = scope.spawn(|| {
             let flags = format!("--port {new} --env PORT={new} --on ams-1 --mode available --detach");
             hosts.say(0, &format!("workload add wiki --run {late} {flags} --from ams-1=http://wiki.test")).done();
-            assert_eq!(listed(&site, "ok", "online (no replica is reached")["kind"], "link");
+            assert_eq!(listed(&site, "ok", "online (no replica was reached")["kind"], "link");
             assert_eq!(ask(&site, "POST /").json()["port"], old);
             fs::write(&go, "").unwrap();
             eventually("requests alone move it", || ask(&site, "POST /").json()["port"] == new);
-            assert_eq!(listed(&site, "ok", "has moved from link wiki")["kind"], "workload");
+            assert_eq!(listed(&site, "ok", "moved from link wiki")["kind"], "workload");
             fs::remove_file(hosts.path("hold")).unwrap();
             assert_eq!(Answer::read(&mut held).json()["port"], old);
             hosts.say(0, "node reload").done();

@@ -300,7 +300,7 @@ fn hints_and_cancelled_answers_of_a_replica_with_http2_arrive_as_they_were_meant
     }
     assert!(ask(port, "POST /failing", "Content-Length: 4\r\n\r\nfail").contains("http/1.1 502"));
     let is_explained =
-        |line: &str| line.contains("/failing") && line.contains("reason") && !line.contains("may not speak");
+        |line: &str| line.contains("/failing") && line.contains("reason") && !line.contains("may not support");
     eventually("the log does not doubt the replica's protocol", || hosts.log(0).lines().any(is_explained));
     let cut = ask(port, "POST /", "Content-Length: 3\r\n\r\ncut");
     assert!(!cut.ends_with("0\r\n\r\n") || !cut.contains("cut\r\n"), "a part does not look like the whole: {cut}");
@@ -335,7 +335,7 @@ fn connections_to_a_replica_are_reused_and_its_answers_arrive_as_they_were_meant
     let call = ["--http2-prior-knowledge", "--header", "Content-Type: application/grpc"];
     eventually("the log names a replica's wrong protocol", || {
         curl(&found[0], port, "/call", &call);
-        hosts.log(0).lines().any(|line| line.contains("/call") && line.contains("may not speak HTTP/2"))
+        hosts.log(0).lines().any(|line| line.contains("/call") && line.contains("may not support HTTP/2"))
     });
     let large = get("/large");
     assert!(large.ends_with(&"0123456789".repeat(400_000)), "{} bytes have come\n{}", large.len(), hosts.log(0));

@@ -390,7 +390,7 @@ async fn a_replica_does_not_start_when_it_would_have_to_stop_or_cannot_run() {
 
         let scripts = tempfile::tempdir().unwrap();
         for (name, text, cause) in [
-            ("crlf.sh", "#!/bin/sh\r\ntrue\r\n", "it has Windows line ends (CRLF)"),
+            ("crlf.sh", "#!/bin/sh\r\ntrue\r\n", "it has Windows line endings (CRLF)"),
             ("marked.sh", "\u{feff}#!/bin/sh\ntrue\n", "it has a byte order mark before #!"),
             ("other.sh", "#! /no/such/shell -e\ntrue\n", "its interpreter /no/such/shell is missing"),
         ] {

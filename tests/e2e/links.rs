@@ -51,7 +51,7 @@ fn check_that_a_name_is_never_taken_for_an_id(hosts: &Hosts, target: SocketAddr)
         "link show link-2",
     ] {
         let said = hosts.say(AMS, line).failed(3, "LINK_UNKNOWN");
-        assert!(said.contains("The link with that id is named other"), "{said}");
+        assert!(said.contains("The link with that ID is named other"), "{said}");
     }
 
     // While a link's name looks like an ID, a typo must not select another link.
@@ -110,7 +110,7 @@ fn a_link_is_changed_in_place_and_a_failing_target_is_named_everywhere() {
         assert_eq!(status["severity"], "failing");
     }
     for (host, line) in [(AMS, "link show db"), (WEB, "link show db"), (WEB, "link test db --seconds 1")] {
-        until_warned(&hosts, host, line, "did not reach its target");
+        until_warned(&hosts, host, line, "could not reach the target");
     }
     echo::serve(TcpListener::bind(closed).unwrap());
     open(first);
@@ -132,9 +132,9 @@ fn a_link_is_changed_in_place_and_a_failing_target_is_named_everywhere() {
     }
 
     hosts.signal(DB, Signal::KILL);
-    until_warned(&hosts, AMS, "link set db --spread 2", "db-1 does not report");
+    until_warned(&hosts, AMS, "link set db --spread 2", "db-1 is not reporting");
     let added = hosts.say(AMS, &format!("link add late --from web-2={second} --to db-1={target}"));
-    assert!(added.json["warnings"].to_string().contains("db-1 does not report"), "{}", added.text);
+    assert!(added.json["warnings"].to_string().contains("db-1 is not reporting"), "{}", added.text);
     hosts.say(AMS, "link remove late --yes").done();
     hosts.say(AMS, "link remove other").done();
     let refusal = hosts.say(AMS, "node remove db-1 --yes").failed(3, "NODE_HAS_LINKS");

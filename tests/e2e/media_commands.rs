@@ -22,7 +22,7 @@ fn a_balancer_alone_keeps_its_last_good_table() {
     };
     assert_has(&reload("[relays.a]\naddress = 'nowhere'\n").failed(1, "CONFIG_INVALID"), &["alone.toml:2:11"]);
     hosts.until(ALONE, &status, |report| report["refused_snapshot"].is_string());
-    assert_has(&printed(&hosts, ALONE, &status), &["table v1", "has refused an update", "alone.toml:2:11"]);
+    assert_has(&printed(&hosts, ALONE, &status), &["table v1", "rejected an update", "alone.toml:2:11"]);
     let (_, _, metrics) = request(&admin, "GET", "/metrics", "");
     assert_has(&metrics, &["\npostroad_media_table_version 1\n", "\npostroad_media_table_refused 1\n"]);
     reload("[relays.b]\naddress = '127.0.0.1:2'\n").done();

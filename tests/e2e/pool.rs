@@ -74,7 +74,7 @@ fn explain(hosts: &Hosts) {
     eventually("people see the table", || {
         let shown = text(hosts, AMS, &["explain", "db"]);
         println!("{shown}");
-        shown.contains("Relays of the link") && shown.contains("end to end")
+        shown.contains("Relays for this link") && shown.contains("end to end")
     });
 }
 
@@ -100,7 +100,7 @@ fn load(hosts: &Hosts) {
         println!("{answer}");
         let test = &answer["data"];
         let measured = rows(&test["relays"]).filter(|relay| relay["bandwidth_bits_per_second"].as_u64() > Some(0));
-        let refusal = "web-1 could not send load through par-1: the relay refuses the traffic (RELAY_OVERLOADED)";
+        let refusal = "web-1 could not send load through par-1: the relay rejected the traffic (RELAY_OVERLOADED)";
         measured.count() == 2 && test["passed"] == false && rows(&test["advice"]).any(|advice| advice == refusal)
     });
     prlimit(Some(hosts.worker(PAR)), Resource::Nofile, before).unwrap();
@@ -142,7 +142,7 @@ fn diagnose_the_dead_relay(hosts: &Hosts) {
     assert!(steps[0].as_str().unwrap().starts_with("Before you restart anything"), "{steps}");
     let shown = text(hosts, AMS, &["diagnose"]);
     println!("{shown}");
-    assert!(shown.split_once("What to do").is_some_and(|(_, end)| end.contains("relay par-1: ")), "{shown}");
+    assert!(shown.split_once("Next steps").is_some_and(|(_, end)| end.contains("relay par-1: ")), "{shown}");
 
     let path = hosts.path("bundle.json");
     let line = format!("diagnose --bundle {}", path.display());

@@ -40,7 +40,7 @@ use tokio_rustls::{
 const WITHIN: Duration = Duration::from_secs(3);
 
 /// The error for a server that does not respond in that time.
-const SILENCE: &str = "no answer in time";
+const SILENCE: &str = "timed out";
 
 type Outcome = Result<ProbeSuccess, (ProbeStep, String)>;
 
@@ -132,9 +132,9 @@ async fn an_answer_over_http_is_checked() {
         (&status(404), page("404 Not Found", ""), Ok(())),
         (&status(200), page("302 Found", ""), wrong("status 302 instead of 200")),
         (&text, page("200 OK", "today all is well here"), Ok(())),
-        (&text, page("200 OK", "all is lost"), wrong("status 200, but the answer has no \"all is well\"")),
+        (&text, page("200 OK", "all is lost"), wrong("status 200, but the response does not contain \"all is well\"")),
         (&text, page("200 OK", &late), Ok(())),
-        (&http, "SSH-2.0-OpenSSH\r\n".to_owned(), wrong("no answer over HTTP: invalid HTTP version parsed")),
+        (&http, "SSH-2.0-OpenSSH\r\n".to_owned(), wrong("no HTTP response: invalid HTTP version parsed")),
     ];
     for (spec, response, expected) in cases {
         let (listener, address) = silent().await;
@@ -243,7 +243,7 @@ async fn certificates_are_checked_against_the_hosts_trust_store() {
     let Some(file) = own_trust_store() else { return };
     let (trusted, other) = (authority("trusted"), authority("other"));
     trust(&trusted, &file);
-    let unknown = "certificate of an authority that this host does not trust";
+    let unknown = "certificate signed by a CA that this host does not trust";
     let cases = [
         (&trusted, NAME, 60, None),
         (&trusted, NAME, -3, Some("certificate expired 3 days ago")),
@@ -272,7 +272,7 @@ async fn certificates_are_checked_against_the_hosts_trust_store() {
     }
     let doq = quic_server(certified(&trusted, NAME, 60, "doq"));
     let spec = ProbeSpec { name: Some(NAME.to_owned()), ..by(Protocol::Quic) };
-    let unspoken = "the server does not speak this application protocol (--alpn)";
+    let unspoken = "the server does not support this application protocol (--alpn)";
     assert_eq!(probe(&doq, spec.clone()).await, failed(ProbeStep::Handshake, unspoken));
     assert!(probe(&doq, ProbeSpec { alpn: Some("doq".to_owned()), ..spec }).await.is_ok());
     let (_listener, address) = silent().await;

@@ -202,12 +202,12 @@ fn reads_move_on_from_a_lost_host_and_a_change_is_not_repeated() {
 
     hosts.signal(0, Signal::TERM);
     let said = Laptop::run(laptop.command("status")).text;
-    assert!(said.contains("As seen from fra-1") && said.contains("warning: ams-1: no node runs"), "{said}");
+    assert!(said.contains("As seen from fra-1") && said.contains("warning: ams-1: no node is running"), "{said}");
     let error = laptop.say("--node ams-1 node reload").failed(4, "NOT_REACHABLE");
-    assert!(error.contains("ams-1: no node runs here") && error.contains("(on ams-1)"), "{error}");
+    assert!(error.contains("ams-1: no node is running here") && error.contains("(on ams-1)"), "{error}");
     hosts.signal(1, Signal::TERM);
     let error = laptop.say("workload logs app").failed(4, "NOT_REACHABLE");
-    assert!(error.contains("ams-1: no node runs") && error.contains("fra-1: no node runs"), "{error}");
+    assert!(error.contains("ams-1: no node is running") && error.contains("fra-1: no node is running"), "{error}");
 }
 
 #[test]
@@ -222,7 +222,7 @@ fn a_command_for_one_host_acts_on_the_named_one() {
     assert!(token["file"].as_str().unwrap().contains("data-1"), "{token}");
     laptop.say("--node ams-1 control recover --lost fra-1").failed(3, "NOT_CONFIRMED");
     let mut terminal = Terminal::start(laptop.command("--node ams-1 control recover --lost fra-1"));
-    terminal.shows("On ams-1, fra-1 can never return");
+    terminal.shows("On ams-1, changes that only fra-1 had will be lost, and those nodes can never rejoin");
     terminal.types("yes\n");
     terminal.shows("data-0");
     assert!(!terminal.child.wait().unwrap().success(), "its node runs");
@@ -241,7 +241,7 @@ fn a_command_for_one_host_acts_on_the_named_one() {
         fs::rename(hosts.path(file), laptop.path(file)).unwrap();
     }
     let said = Laptop::run(laptop.command("control promote par-1 --authority authority --passphrase-file passphrase"));
-    assert!(said.text.contains("par-1 is certified and votes") && !said.text.contains("remove the"), "{}", said.text);
+    assert!(said.text.contains("par-1 is now a certified voter") && !said.text.contains("remove the"), "{}", said.text);
     assert_eq!(laptop.say("--node fra-1 leave --yes").done()["node"], "fra-1");
     assert!(!laptop.path("data").exists());
 }

@@ -9,7 +9,7 @@ fn a_lack_of_room_is_shown_with_its_figures_and_refuses_nothing() {
     let add = format!("--run {} --on fra-1 --on par-1 --unordered on --prove-after 0", hosts.path("api").display());
     hosts.say(0, &format!("workload add api {add} --failback 60")).failed(3, "WORKLOAD_INVALID");
     let added = hosts.say(0, &format!("workload add api {add} --memory 90000G"));
-    assert!(added.json["warnings"].to_string().contains("are free for it"), "{}", added.text);
+    assert!(added.json["warnings"].to_string().contains("cores are available"), "{}", added.text);
     assert_eq!(added.done()["spec"]["unordered"], true);
 
     hosts.until(0, "workload show api", |shown| shown["status"]["next"].is_string());
@@ -19,9 +19,11 @@ fn a_lack_of_room_is_shown_with_its_figures_and_refuses_nothing() {
     assert_eq!([&notes[0]["code"], &notes[1]["code"]], ["AVAILABILITY_NO_ROOM", "AVAILABILITY_NO_SPARE_ROOM"]);
     let explained = hosts.command(0, &["workload", "explain", "api"]).output().unwrap().stdout;
     let explained = String::from_utf8_lossy(&explained);
-    assert_eq!(explained.matches("cores are free for it, which is too little").count(), 2, "{explained}");
+    assert_eq!(explained.matches("cores are available, which is not enough").count(), 2, "{explained}");
 
     hosts.say(0, "workload set api --memory 32M").done();
-    hosts.until(0, "workload show api", |_| check()["promises"].to_string().contains("there is room for a failover"));
+    hosts.until(0, "workload show api", |_| {
+        check()["promises"].to_string().contains("there is enough capacity for a failover")
+    });
     hosts.say(0, "workload stop api").done();
 }

@@ -48,11 +48,11 @@ fn a_service_is_installed_and_removed() {
         hosts.say(0, &format!("POSTROAD_ALERT_WEBHOOK=https://example.org/hidden {} --user daemon", line("install")));
     let warnings = said.json["warnings"].to_string();
     for expected in [
-        "daemon may not read",
-        "alert.secret_file would be",
-        "POSTROAD_ALERT_WEBHOOK is not",
-        "create or join",
-        "whoever may write to",
+        "daemon cannot read",
+        "the unit overrides alert.secret_file",
+        "POSTROAD_ALERT_WEBHOOK was not written",
+        "Create or join",
+        "anyone with write access to",
     ] {
         assert!(warnings.contains(expected), "{expected}: {warnings}");
     }
@@ -76,7 +76,7 @@ fn a_service_is_installed_and_removed() {
     hosts.configure(0, &format!("[workload]\nrun = \"on\"\nengine = \"{}\"\n", hosts.path("engine.sock").display()));
     for (user, is_warned) in [("daemon", true), ("root", false)] {
         let said = hosts.say(0, &format!("{} --user {user}", line("install")));
-        assert_eq!(said.json["warnings"].to_string().contains("add --user root"), is_warned, "{}", said.text);
+        assert_eq!(said.json["warnings"].to_string().contains("Add --user root"), is_warned, "{}", said.text);
         assert!(said.done()["other_units"][1]["text"].to_string().contains("remote-fs.target docker.service"));
         assert!(units.join("postroad.slice").exists() && units.join("postroad-.slice.d/10-postroad.conf").exists());
     }
@@ -161,9 +161,9 @@ fn a_node_runs_as_it_is_configured_and_comes_back_by_itself() {
 
     // Each command undoes the other.
     let unit = host.run("cat /etc/systemd/system/postroad.service");
-    let removed = host.run(advice(&said, "To undo it"));
+    let removed = host.run(advice(&said, "To undo"));
     host.run("test ! -e /etc/systemd/system/postroad.service; ! systemctl is-active postroad");
-    host.run(advice(&removed, "To undo it"));
+    host.run(advice(&removed, "To undo"));
     assert_eq!(host.run("cat /etc/systemd/system/postroad.service"), unit);
     host.run("test ! -e /injected; test ! -e /home/kim/injected");
 }
@@ -191,8 +191,8 @@ fn each_balancer_has_a_unit_of_its_own() {
         let install = format!(
             "cd {folder}; chown {user} .; {home} postroad service install --database-balancer proxy.toml --user {user}"
         );
-        undo.push(advice(&host.follow(&install, "To start it"), "To undo it").to_owned());
-        assert!(host.run(&install).starts_with(&format!("was up to date: /etc/systemd/system/{name}.service")));
+        undo.push(advice(&host.follow(&install, "To start it"), "To undo").to_owned());
+        assert!(host.run(&install).starts_with(&format!("already up to date: /etc/systemd/system/{name}.service")));
         host.run(&format!(
             "grep -q 'database balancer started' {folder}/balancer.log
              systemctl is-enabled {name}
@@ -207,7 +207,7 @@ fn each_balancer_has_a_unit_of_its_own() {
     assert_eq!(host.run("cd /etc/systemd/system; echo postroad*"), format!("{}.service postroad.service", names[2]));
     host.run(&format!("systemctl is-active {}; ! systemctl is-active {} {}", names[2], names[0], names[1]));
     for said in removed.iter().rev() {
-        host.run(advice(said, "To undo it"));
+        host.run(advice(said, "To undo"));
     }
     assert_eq!(units(), before);
 }

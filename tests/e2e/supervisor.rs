@@ -163,7 +163,7 @@ fn a_worker_that_hangs_is_replaced() {
     // On an overloaded machine, the worker may already have been considered hung.
     let _ = kill_process(Pid::from_raw(hung as i32).unwrap(), Signal::STOP);
     let report = process(&hosts, AMS, |process| process["worker"] != hung);
-    assert!(report["last_exit"]["reason"].to_string().contains("did not answer for 2"), "{report}");
+    assert!(report["last_exit"]["reason"].to_string().contains("did not respond for 2"), "{report}");
 }
 
 #[test]
@@ -189,10 +189,10 @@ fn a_reload_that_fails_in_any_way_keeps_the_program_the_configuration_and_the_co
 
     // The check fails, and the worker keeps running.
     for (program, config, expected) in [
-        (Path::new("/bin/false"), "", "/postroad exited with status 1 in its check"),
+        (Path::new("/bin/false"), "", "/postroad exited with status 1 during its check"),
         (&hosts.path("passphrase"), "", "Permission denied"),
         (&hosts.path("absent"), "", "No such file"),
-        (&newer, "[alert]\ncommand = \"/absent\"\n", "there is no such program"),
+        (&newer, "[alert]\ncommand = \"/absent\"\n", "program not found"),
     ] {
         install(program);
         hosts.configure(WEB, config);
@@ -219,7 +219,7 @@ fn a_reload_that_fails_in_any_way_keeps_the_program_the_configuration_and_the_co
     let _busy = UnixListener::bind(hosts.path("busy.sock")).unwrap();
     hosts.configure(WEB, &format!("[api]\nsocket = \"{}\"\n", hosts.path("busy.sock").display()));
     let said = hosts.say(WEB, &through_socket).failed(1, "RELOAD_ROLLED_BACK");
-    assert!(said.contains("another process listens"), "{said}");
+    assert!(said.contains("another process is listening"), "{said}");
     assert!(echo::works(&flow), "{}", hosts.log(WEB));
     assert_eq!(process(&hosts, WEB, |_| true)["release"], first["release"]);
 

@@ -71,7 +71,7 @@ fn a_host_without_udp_is_part_of_the_cluster() {
     hosts.start(WEB);
     hosts.until(WEB, "status", |status| sessions(status) == (2, 2));
     let status = hosts.until(WEB, "status", |status| status["problems"].to_string().contains("UDP_BLOCKED"));
-    assert!(status["problems"].to_string().contains("travel over TCP"), "{status}");
+    assert!(status["problems"].to_string().contains("has fallen back to TCP"), "{status}");
 
     serve_echo(networks, 0, 7_000);
     hosts.say(0, "link add echo --from web-1=127.0.0.1:7001 --to ams-1=127.0.0.1:7000").done();

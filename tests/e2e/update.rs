@@ -72,12 +72,16 @@ fn the_command_follows_an_update_through_its_own_node_and_a_connection_stays_ope
     let plan = hosts.say(CONTROL, &format!("update plan {archive}")).done();
     assert_eq!(column(&plan["nodes"], "name"), ["web-1", "ams-1"]);
     let interruptions = plan["nodes"][1]["interruptions"].to_string();
-    assert!(interruptions.contains("no other relay") && interruptions.contains("commands wait"), "{plan}");
+    assert!(interruptions.contains("no other relay") && interruptions.contains("commands pause briefly"), "{plan}");
 
     let text = printed(&hosts, CONTROL, &format!("update start {archive} --observe 0s --wait 5min"));
     println!("{text}");
-    let places =
-        ["At ams-1: connections through", "web-1 runs 0.5.1", "ams-1 runs 0.5.1", "has finished: 2 of 2 nodes"];
+    let places = [
+        "At ams-1: connections through",
+        "web-1 is running 0.5.1",
+        "ams-1 is running 0.5.1",
+        "has finished: 2 of 2 nodes",
+    ];
     let places = places.map(|line| text.find(line));
     assert!(places[0].is_some() && places.is_sorted(), "{text}");
     until_all_run(&hosts, NEXT);
@@ -85,25 +89,28 @@ fn the_command_follows_an_update_through_its_own_node_and_a_connection_stays_ope
     let status = hosts.until(WEB, "update status", |status| status["run"]["state"] == "finished");
     assert_eq!(column(&status["run"]["nodes"], "previous"), [RELEASE; 2]);
     println!("{}", printed(&hosts, CONTROL, "update status"));
-    assert!(printed(&hosts, CONTROL, &format!("update start {archive}")).contains("runs 0.5.1 already"));
+    assert!(printed(&hosts, CONTROL, &format!("update start {archive}")).contains("already run 0.5.1"));
 
     // The host's binary is now older than the node's. It must not reject the new release's configuration keys without
     // saying that it is outdated, and the node must still start with them.
     hosts.configure(WEB, &format!("{}[of_a_later_release]\nkey = 1\n", key.configuration()));
-    assert!(hosts.say(WEB, "config show").failed(1, "CONFIG_INVALID").contains("an update has installed 0.5.1"));
+    assert!(hosts.say(WEB, "config show").failed(1, "CONFIG_INVALID").contains("an update installed 0.5.1"));
     hosts.signal(WEB, Signal::KILL);
     // A release that dies before it can log is reported and retried.
     fs::remove_file(&newer_config).unwrap();
     let errors = fs::File::create(hosts.path("errors")).unwrap();
     hosts.nodes[WEB] = Some(hosts.command(WEB, &["node"]).stderr(errors).spawn().unwrap());
     eventually("the supervisor says why it has no worker", || {
-        fs::read_to_string(hosts.path("errors")).unwrap().contains("again, because the worker was killed by SIGKILL")
+        let errors = fs::read_to_string(hosts.path("errors")).unwrap();
+        errors
+            .lines()
+            .any(|line| line.contains("restarting ") && line.contains(", because the worker was killed by SIGKILL"))
     });
     fs::write(hosts.path("whole.toml"), key.configuration()).unwrap();
     fs::rename(hosts.path("whole.toml"), &newer_config).unwrap();
     hosts.until(WEB, "status", |_| true);
     let status = String::from_utf8(hosts.command(WEB, &["status", "--verbose"]).output().unwrap().stdout).unwrap();
-    let lines = ["because an update has installed release 0.5.1", &format!("this command is release {RELEASE}")];
+    let lines = ["because an update installed release 0.5.1", &format!("this command is release {RELEASE}")];
     assert!(lines.iter().all(|line| status.contains(line)), "{status}");
     let (supervisor, own) =
         (format!("/proc/{}/exe", hosts.supervisor(WEB)), fs::canonicalize(paths::program()).unwrap());

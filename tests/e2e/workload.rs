@@ -120,7 +120,7 @@ fn a_workload_runs_on_one_node_whatever_happens() {
         let words: Vec<&str> = line.split(' ').collect();
         String::from_utf8(hosts.command(0, &words).output().unwrap().stdout).unwrap()
     };
-    assert!(text("workload show api").contains("an overloaded relay refuses its connections last"));
+    assert!(text("workload show api").contains("an overloaded relay rejects its connections last"));
     assert!(text("workload set api --reserved off").contains("To undo: postroad workload set api --reserved on"));
     let after = hosts.say(0, "workload show api").done();
     assert_eq!(after["spec"], before["spec"]);
@@ -133,8 +133,8 @@ fn a_workload_runs_on_one_node_whatever_happens() {
     hosts.say(0, &advised(&hint, "workload stop")).done();
     // A node that is not a control node also reports the leader's reason.
     for host in [0, 1] {
-        let plan = hosts
-            .until(host, "explain api", |plan| plan["reason"] == "The workload is stopped until somebody starts it.");
+        let plan =
+            hosts.until(host, "explain api", |plan| plan["reason"] == "The workload stays stopped until you start it.");
         assert!(plan["leader"] == "ams-1" && plan["decision"] == "wait" && plan["concern"] == "stop", "{plan}");
     }
     let beat = || fs::read_to_string(hosts.path("beat")).unwrap();

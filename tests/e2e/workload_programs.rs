@@ -187,7 +187,7 @@ fn a_host_runs_no_user_that_its_configuration_leaves_out() {
     let server = Server::start("users = \"4000001, 4000002\"\n");
     // It does not matter here whether the command waits long enough to see the failure.
     let _ = server.add("/bin/echo started", &[]);
-    let is_refused = |workload: &Value| workload.to_string().contains("workload.users of this host does not allow");
+    let is_refused = |workload: &Value| workload.to_string().contains("workload.users on this host does not allow");
     server.hosts.until(0, "workload show app", is_refused);
     assert_eq!(server.output(), "");
 }

@@ -78,7 +78,7 @@ async fn a_replica_and_its_checks_have_its_user_directory_and_variables() {
         let ids = outside(&format!("echo $(id -u {user}) $(id -g {user})"));
         let expected = format!("{} {} {workdir} from file kept {}", ids.trim(), entry.trim(), spec.label.epoch.0);
         wait_until("it has started", || host.output().contains("kept")).await;
-        let warning = format!("postroad: line 4 of {file} is ignored, because it is not of the form NAME=VALUE");
+        let warning = format!("postroad: ignoring line 4 of {file}, because it is not of the form NAME=VALUE");
         assert_eq!(host.output(), format!("{warning}\n{expected}\n"));
 
         fs::remove_file(file).unwrap();
@@ -104,10 +104,10 @@ async fn what_a_host_lacks_or_forbids_is_named_and_nothing_runs() {
         (ProcessSettings { workdir: some("/no/such"), ..ordinary() }, None, "directory /no/such: No such".to_owned()),
         (ProcessSettings { env_file: some("/no/such"), ..ordinary() }, None, "file /no/such: No such".to_owned()),
         (ProcessSettings { env_file: some(&closed), ..ordinary() }, None, format!("{closed}: Permission denied")),
-        (ProcessSettings::default(), Some(vec!["4000001".to_owned()]), "workload.users of this host".to_owned()),
+        (ProcessSettings::default(), Some(vec!["4000001".to_owned()]), "workload.users on this host".to_owned()),
     ];
     if !geteuid().is_root() {
-        cases.push((ProcessSettings { user: some("root"), ..ordinary() }, None, "does not run as root".to_owned()));
+        cases.push((ProcessSettings { user: some("root"), ..ordinary() }, None, "is not running as root".to_owned()));
     }
     for (settings, allowed_users, expected) in cases {
         let mut spec = spec(&host, kind, settings, "echo started");

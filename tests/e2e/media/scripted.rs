@@ -329,11 +329,11 @@ fn relays_with_another_certificate_or_draft_get_nobody() {
         let (mut viewer, asked) = scene.subscribe().await;
         scene.site.fingerprint = "0".repeat(64);
         scene.pin_to(0);
-        scene.balancer.wait_for("its certificate has another fingerprint");
+        scene.balancer.wait_for("certificate fingerprint mismatch");
         scene.site.write_table("drafts = [18, 22]", 0);
         scene.balancer.signal(Signal::HUP);
         scene.site.until(|report| report.unavailable.is_some());
-        scene.balancer.wait_for("it does not speak draft 22");
+        scene.balancer.wait_for("it does not support draft 22");
         let mut refused = scene.request(track().integer(0).message(kind::TRACK_STATUS)).await;
         assert_eq!(next(&mut refused).await.reason(), "no relay: all relays are down");
         asked.session.close(close::NO_ERROR, "");

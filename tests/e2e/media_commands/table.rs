@@ -29,21 +29,21 @@ fn every_error_is_told_once_with_line_and_column() {
     let expected = [
         "1:23: balancers has \"Web 2\", must be a name",
         "2:1: hash_field is unknown; did you mean hash_fields?",
-        "3:19: max_age_seconds is 1, at least 15",
+        "3:19: max_age_seconds is 1, must be at least 15",
         "4:10: drafts: must be one or both",
         "7:15: relays.a.fingerprint: must be",
-        "8:1: relays.a.mode is unknown; it belongs before the first section",
-        "10:11: relays.b.address: is that of a too",
+        "8:1: relays.a.mode is unknown; it must come before the first section",
+        "10:11: relays.b.address: is already used by a",
         "11:9: relays.c needs an address",
         "13:1: relays.d.adress is unknown; did you mean address?",
         "15:11: pins.live: there is no media relay e",
         "16:1: pins.live pins live a second time",
-        "17:1: pins.a//b is wrong",
+        "17:1: pins.a//b is invalid",
     ];
     assert_errors(text, &expected);
     assert_errors("", &["1:1: relays: there are 0"]);
     assert_errors("\nrelays = ['a:1']", &["2:1: relays is a list, must be a section"]);
-    assert_errors("\n[relays.a", &["2:10: this is not valid TOML"]);
+    assert_errors("\n[relays.a", &["2:10: invalid TOML"]);
 }
 
 #[test]

@@ -249,7 +249,7 @@ pub(crate) const NODES: &[Case] = &[
     Case {
         refused: "db-1: setting set flow_wait_seconds 90",
         code: "NOT_CONTROL",
-        way_out: ByHand("on a control node; they are at @ams-1", &["ams-1: setting set flow_wait_seconds 90"]),
+        way_out: ByHand("on one of the control nodes: @ams-1", &["ams-1: setting set flow_wait_seconds 90"]),
         ..CASE
     },
     // Links.
@@ -483,7 +483,7 @@ pub(crate) const CONTROLS: &[Case] = &[
         ],
         refused: "web-1: leave --yes",
         code: "CONTROL_UNREACHABLE",
-        way_out: ByHand("stop it and run postroad leave --forget", &["web-1: stop", "web-1: leave --forget"]),
+        way_out: ByHand("stop it and run: postroad leave --forget", &["web-1: stop", "web-1: leave --forget"]),
         ..CASE
     },
     Case {

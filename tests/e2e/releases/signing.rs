@@ -113,7 +113,7 @@ fn each_defect_of_an_archive_or_its_signature_has_its_own_refusal() {
     for bytes in [4, 100] {
         cut_off(&archive, bytes);
         key.sign(&archive);
-        assert!(refused("RELEASE_DAMAGED").contains("cut off"));
+        assert!(refused("RELEASE_DAMAGED").contains("is truncated"));
     }
     let sign =
         |file: &Path, key: &Path| hosts.say(0, &format!("update sign {} --key {}", file.display(), key.display()));

@@ -208,9 +208,9 @@ fn a_signed_archive_writes_nothing_but_its_program() {
     };
     for (commands, defect) in [
         ("ln -sf ../../postroad top/bin/postroad", "not a regular file"),
-        ("echo >>top/bin/postroad", "has more than"),
-        ("sed -i s/echo/exit/ top/bin/postroad", "is not the program"),
-        ("rm top/share/postroad/release.json", "it has no share"),
+        ("echo >>top/bin/postroad", "is larger than"),
+        ("sed -i s/echo/exit/ top/bin/postroad", "bin/postroad does not match"),
+        ("rm top/share/postroad/release.json", "share/postroad/release.json is missing"),
         ("tar --hard-dereference -czf odd.tgz top top/bin; exit", "twice"),
         ("touch top/x; tar -czf odd.tgz --transform s,/x,/$(printf %070000d 0), top; exit", "a header is too long"),
     ] {
@@ -279,7 +279,9 @@ fn a_package_takes_the_place_of_an_update_unless_it_is_older() {
         assert!(status.unwrap().success());
         (choice::for_reload(node.data(), &node.own_program()), node.reboot())
     };
-    for (commands, reason) in [("echo postroad 0.4.9", "is the older release 0.4.9"), ("exit 1", "does not tell")] {
+    for (commands, reason) in
+        [("echo postroad 0.4.9", "is the older release 0.4.9"), ("exit 1", "does not report its version")]
+    {
         let (reloaded, rebooted) = install(commands);
         assert!(rebooted.program == installed && rebooted.reason.contains(reason), "{rebooted:?}");
         assert_eq!((reloaded, node.store.installation().installed), (rebooted, Some(id)));
@@ -306,7 +308,7 @@ fn an_installed_program_that_is_damaged_gives_way_until_it_is_installed_again() 
         let line = format!("{damage} {}", choice.program.display());
         assert!(Command::new("sh").args(["-c", &line]).status().unwrap().success());
         let rebooted = node.reboot();
-        assert!(rebooted.program == node.own_program() && rebooted.reason.contains("damaged"), "{rebooted:?}");
+        assert!(rebooted.program == node.own_program() && rebooted.reason.contains("corrupt"), "{rebooted:?}");
         node.store = worker(node.data(), &node.key, "0.3.0");
     }
 }

@@ -30,7 +30,7 @@ fn a_host_that_hangs_is_passed_over_and_a_damaged_note_of_that_does_no_harm() {
     let said = laptop.say("--context fra-1,ams-1 token create --role node");
     // The supervisor may have replaced the worker by now.
     let _ = kill_process(worker, Signal::CONT);
-    assert!(said.exit == 0 && said.text.contains("the node on fra-1 does not answer"), "{}", said.text);
+    assert!(said.exit == 0 && said.text.contains("the node on fra-1 is not responding"), "{}", said.text);
 }
 
 #[test]
@@ -52,7 +52,7 @@ fn the_host_that_reaches_the_leader_is_asked_and_then_asked_first() {
     hosts.networks().plug(0, false);
     await_leader(&hosts, 1);
     let said = laptop.say("token create --role node");
-    assert!(said.exit == 0 && said.text.contains("the node on ams-1 reaches no leader"), "{}", said.text);
+    assert!(said.exit == 0 && said.text.contains("the node on ams-1 cannot reach the leader"), "{}", said.text);
     laptop.logins();
     assert_eq!(tokens(), before + 1);
     assert_eq!(laptop.logins(), ["fra-1"]);

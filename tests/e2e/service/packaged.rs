@@ -81,7 +81,7 @@ fn root_administers_a_node_that_runs_as_the_packages_user() {
 
     // A unit in `/etc` only exists while the package's unit does not fit the configuration.
     let said = host.follow("postroad service install", "To start it");
-    assert!(said.starts_with("the package's unit fits"), "{said}");
+    assert!(said.starts_with("the packaged unit already matches"), "{said}");
     assert!(host.run(&format!("test ! -e {OWN_UNIT}; ! postroad service remove --yes 2>&1")).contains("disable --now"));
     host.write("/etc/postroad/postroad.toml", 0o644, "[workload]\nrun = \"on\"\n");
     let stopped = host.run("systemctl stop postroad; ! postroad status 2>&1");
@@ -94,10 +94,10 @@ fn root_administers_a_node_that_runs_as_the_packages_user() {
     assert_eq!(user_of_node(&host), "root");
 
     let unit = host.run(&format!("cat {OWN_UNIT}"));
-    host.run(advice(&host.run("postroad service remove --yes"), "To undo it"));
+    host.run(advice(&host.run("postroad service remove --yes"), "To undo"));
     assert_eq!(host.run(&format!("cat {OWN_UNIT}")), unit);
     host.write("/etc/postroad/postroad.toml", 0o644, "");
-    host.run(advice(&said, "To return"));
+    host.run(advice(&said, "To switch back"));
     assert_eq!(user_of_node(&host), "postroad");
     host.run("postroad service install --user root; postroad service install --user postroad");
     assert_eq!(host.run("systemctl is-enabled -q postroad; find /etc/systemd/system -type f -name 'postroad*'"), "");

@@ -48,19 +48,19 @@ fn sighup_replaces_the_worker_only_for_keys_that_need_it() {
         }
     };
 
-    reload("[log]\nlevel = \"loud\"\n", "configuration not reloaded", PATIENCE);
+    reload("[log]\nlevel = \"loud\"\n", "configuration reload failed", PATIENCE);
     // This line is logged at the info level.
     reload("", "configuration reloaded", PATIENCE);
     assert!(!hosts.log(0).contains("new worker") && !hosts.log(0).contains("node started"), "{}", hosts.log(0));
     renew();
     // Without the signal, the node would only check 30 s after the last reload.
-    reload("", "the new certificate is in use", Duration::from_secs(25));
+    reload("", "loaded the new certificate", Duration::from_secs(25));
     assert_eq!(hosts.worker(0), first);
 
     let balancer = balancer.replace(&admin.to_string(), &moved.to_string());
     fs::write(&orders, format!("{balancer}password = \"hidden\"\n")).unwrap();
-    reload("[domain]\nzone = \"south\"\n", "reload done", PATIENCE);
-    let keys = "need a new worker: domain.zone, monitor.password of orders, proxy.admin of orders";
+    reload("[domain]\nzone = \"south\"\n", "reload complete", PATIENCE);
+    let keys = "require a new worker: domain.zone, monitor.password of orders, proxy.admin of orders";
     assert!(hosts.log(0).contains(keys), "{}", hosts.log(0));
     assert_ne!(hosts.worker(0), first);
     TcpStream::connect(moved).unwrap();

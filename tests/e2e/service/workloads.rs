@@ -47,7 +47,7 @@ fn replicas_have_delegated_cgroups_outlive_the_node_and_stop_in_order() {
 
         // Only units that run as root can run a replica as another user.
         let other = format!("workload add as-{user} --run /usr/bin/whoami --user nobody --on ams-1 --mode available");
-        let (verb, expected) = if user == "root" { ("logs", "^nobody") } else { ("show", "does not run as root") };
+        let (verb, expected) = if user == "root" { ("logs", "^nobody") } else { ("show", "is not running as root") };
         host.run(&format!("postroad {other} || true"));
         host.until(&format!("postroad workload {verb} as-{user} | grep '{expected}'"));
         host.run(&format!("postroad workload stop as-{user}"));

@@ -116,12 +116,15 @@ fn a_check_asks_as_a_visitor_does_and_a_redirect_is_a_warning() {
     server.hosts.say(0, "workload wait app").done();
 
     let (exit, said) = set(&server, &["--run", &run(500), "--health-start-period", "3"]);
-    assert!(exit == 1 && said.contains("GET /up answered with status 500, asked as https://shop.example"), "{said}");
+    assert!(
+        exit == 1 && said.contains("GET /up responded with status 500, requested as https://shop.example"),
+        "{said}"
+    );
 
     let (exit, said) = set(&server, &["--health", "http://shop.example/up"]);
-    assert!(exit == 0 && said.contains("only by a redirect"), "{said}");
+    assert!(exit == 0 && said.contains("only passes because of a redirect"), "{said}");
     let shown = server.hosts.say(0, "workload check app");
-    assert!(shown.json["data"]["notes"].to_string().contains("only by a redirect"), "{}", shown.text);
+    assert!(shown.json["data"]["notes"].to_string().contains("only passes because of a redirect"), "{}", shown.text);
     let (exit, said) = set(&server, &["--health", "https://shop.example/up"]);
     assert!(exit == 0 && !said.contains("redirect"), "{said}");
     server.hosts.say(0, "workload stop app").done();
@@ -194,7 +197,7 @@ fn a_version_that_answers_with_errors_gets_its_share_and_fails_its_trial() {
     let restart = hosts.begin(0, "workload restart api");
     eventually("the restart halts", || {
         three.count(10, 500);
-        hosts.say(0, "workload show api").text.contains("has halted")
+        hosts.say(0, "workload show api").text.contains("restart was halted")
     });
     let halted = restart.end();
     assert!(halted.exit == 5 && halted.json["data"]["output"].to_string().contains("Traceback"), "{}", halted.text);
@@ -226,7 +229,7 @@ fn a_restart_halts_at_the_first_replica_that_fails() {
     let before = hosts.say(0, "workload set api --prove-after 20").done();
     fs::write(hosts.path("crashes"), "").unwrap();
     let halted = hosts.say(0, "workload restart api");
-    assert!(halted.exit == 5 && halted.text.contains("its restart has halted"), "{}", halted.text);
+    assert!(halted.exit == 5 && halted.text.contains("its restart was halted"), "{}", halted.text);
     let start = |replica: &Value| (replica["node"].clone(), replica["since"].clone());
     let is_kept = |old: &&Value| replicas(&halted.json["data"]).iter().any(|it| start(it) == start(old));
     assert_eq!(replicas(&before).iter().filter(is_kept).count(), 2, "{}", halted.text);

@@ -46,7 +46,7 @@ fn a_migration_runs_once_before_each_revision_and_its_failure_stops_nothing() {
     server.write("locked", "");
     let deploy = server.hosts.begin(0, "workload set app --env VERSION=2 --timeout 120");
     eventually("the command shows the migration", || {
-        deploy.progress().contains("ams-1: the command of --before-rollout runs")
+        deploy.progress().contains("ams-1: the --before-rollout command is running")
     });
     fs::remove_file(server.path("locked")).unwrap();
     let failed = deploy.end();
