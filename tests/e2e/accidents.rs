@@ -176,7 +176,7 @@ fn a_fleet_that_was_off_for_weeks_comes_back_by_itself() {
     let mut back = [0; 4];
     stream.read_exact(&mut back).unwrap();
     assert_eq!(&back, b"back");
-    assert!(hosts.log(1).contains("the certificate had expired"), "it says what it did: {}", hosts.log(1));
+    assert!(hosts.log(1).contains("renewed this node's expired certificate"), "it says what it did: {}", hosts.log(1));
 }
 
 // The other nodes send to the old address, so this node never hears from a leader and has to ask for one.

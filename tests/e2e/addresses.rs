@@ -126,5 +126,5 @@ fn a_node_is_not_made_for_an_address_or_reloaded_into_a_directory_that_it_cannot
     let mut reload = Command::new(&hosts.programs[0]);
     reload.env_clear().env("POSTROAD_CONFIG", hosts.path("postroad-0.toml")).args(["node", "reload"]);
     let said = String::from_utf8(reload.output().unwrap().stderr).unwrap();
-    assert!(said.contains("node.data") && !said.contains("no node runs here"), "{said}");
+    assert!(said.contains("node.data") && !said.contains("no node is running here"), "{said}");
 }

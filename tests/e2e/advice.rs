@@ -45,7 +45,7 @@ fn errors_and_problems_name_hosts() {
     hosts.init_cluster();
     hosts.join_as(1, "web-1", "node");
     let alone = hosts.say(0, "control step-down").text;
-    assert!(alone.contains("ams-1 leads"), "{alone}");
+    assert!(alone.contains("ams-1 is the leader"), "{alone}");
     let relay = hosts.until(0, "relay show ams-1", |relay| relay.to_string().contains("reached by"));
     assert_no_id(&relay.to_string());
     let typed = hosts.say(0, "workload stop n1").failed(3, "WORKLOAD_UNKNOWN");
@@ -55,7 +55,7 @@ fn errors_and_problems_name_hosts() {
     let status = hosts.until(0, "status", |status| hint(status, "NODE_SILENT").is_some());
     assert_no_id(&status["problems"].to_string());
     let logs = hosts.say(0, "workload logs app --on web-1").failed(4, "NODE_SILENT");
-    assert!(logs.contains("web-1 is unreachable, and so is the log"), "{logs}");
+    assert!(logs.contains("cannot read the logs of app on web-1, because that node is unreachable"), "{logs}");
     assert_no_id(&logs);
 }
 

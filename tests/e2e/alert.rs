@@ -230,7 +230,7 @@ fn a_problem_and_its_end_are_notified_through_every_integration() {
     assert_eq!((&over["problems"][0]["code"], messages("begin").len()), (&problem["code"], 2), "{over}");
     hosts.until(0, "alert list", |list| list["open"].as_array().is_some_and(Vec::is_empty));
     let written = until("the program and the mail server know it too", || {
-        let written = fs::read_to_string(&log).ok().filter(|text| text.contains("end harbour: over: "))?;
+        let written = fs::read_to_string(&log).ok().filter(|text| text.contains("end harbour: resolved: "))?;
         (mail.got().len() >= 3).then_some(written)
     });
     let events = written.lines().filter(|line| line.contains(" harbour: ") && !line.starts_with(' '));
@@ -344,7 +344,7 @@ fn addresses_are_used_as_curl_uses_them_and_each_service_gets_its_format() {
     assert!(tests[0]["error"].is_null() && tests[1]["error"].to_string().contains("not found"), "{tests}");
     let request = posted("POST /?id=1 ");
     assert_eq!(request.headers["authorization"], "Basic a2ltOnAjYUBzcw==");
-    assert!(request.body.contains("\"content\":\"harbour: this is a test"), "{request:?}");
+    assert!(request.body.contains("\"content\":\"harbour: test alert"), "{request:?}");
     hosts.signal(0, Signal::TERM);
 
     // Only the proxy that is set in the node's environment responds.

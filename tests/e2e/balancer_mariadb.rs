@@ -139,7 +139,7 @@ fn probes_accept_the_certificates_of_the_manual(cluster: &Mariadb) {
         for balancer in [balance(cluster, "en"), trusting(trusted)] {
             until(certificate, || balancer.primary());
         }
-        trusting(other).reported("1", "probe_error", "none of the configured authorities");
+        trusting(other).reported("1", "probe_error", "not issued by any of the configured CAs");
     }
     assert!(cluster.log(0).contains("Access denied for user 'postroad-declined'"), "a handshake was given up");
 }
@@ -191,10 +191,12 @@ fn default_servers_keep_their_roles_through_the_monitors_trouble_and_a_replica_g
     cluster.stop(0);
     no_primary("2 accepts writes but replicates from another server");
     let circular = balance_with(&cluster, "en", "circular_replication = true");
-    until("the next obstacle", || circular.status()["no_primary"].as_str()?.contains("keeps no log").then_some(()));
+    until("the next obstacle", || {
+        circular.status()["no_primary"].as_str()?.contains("has no replication log").then_some(())
+    });
     drop(circular);
     cluster.ask(1, "STOP SLAVE");
-    no_primary("2 accepts writes but keeps no log");
+    no_primary("2 accepts writes but has no replication log");
     cluster.stop(1);
     cluster.launch(1, &[&DEFAULTS[..], &["--skip-slave-start=0"]].concat());
     no_primary("2 accepts writes but replicates from another server");
@@ -216,7 +218,7 @@ fn trouble_of_the_monitor_stays_unnoticed(cluster: &Mariadb, balancer: &Balancer
         ((alter("ACCOUNT LOCK"), alter("ACCOUNT UNLOCK")), "error 4151"),
         ((alter("PASSWORD EXPIRE"), password), "error 1820"),
         ((alter("WITH MAX_USER_CONNECTIONS -1"), alter("WITH MAX_USER_CONNECTIONS 0")), "error 1226"),
-        (right("PROCESS ON *.*"), "without the PROCESS privilege"),
+        (right("PROCESS ON *.*"), "needs the PROCESS privilege"),
         (right("SELECT ON ops.*"), "monitor.epoch_query: error 1142"),
     ];
     assert!(!cluster.log(0).contains("user: 'monitor'"), "a probe's connection was aborted");
@@ -237,7 +239,7 @@ fn trouble_of_the_monitor_stays_unnoticed(cluster: &Mariadb, balancer: &Balancer
 
     // Only a few of the fifteen probes attempt to log in.
     let demanding = balance_with(cluster, "en", "tls = \"required\"");
-    demanding.reported("1", "probe_error", "the node offers none");
+    demanding.reported("1", "probe_error", "the node does not support TLS");
     until("more probes", || (demanding.node("1")["failures"].as_u64()? >= 15).then_some(()));
     let logins = cluster.log(0).matches("Access denied for user 'postroad-declined'").count() as u64;
     let probes = demanding.node("1")["failures"].as_u64().unwrap();

@@ -365,8 +365,8 @@ fn a_reload_applies_the_list_and_the_other_keys() {
     let open = connect_from("127.0.0.5", balancer.rw);
     greeting(&open).unwrap();
     balancer.edit("language = \"en\"", "language = \"fr\"");
-    until("the new worker", || balancer.log().contains("reload done").then_some(()));
-    assert!(balancer.log().contains("need a new worker: proxy.language"), "{}", balancer.log());
+    until("the new worker", || balancer.log().contains("reload complete").then_some(()));
+    assert!(balancer.log().contains("require a new worker: proxy.language"), "{}", balancer.log());
     balancer.edit("language = \"fr\"", "language = \"xx\"");
     until("the complaint", || balancer.log().contains("proxy.language is \"xx\"").then_some(()));
     let second = MysqlNode::start("n2", "SECONDARY", "");
@@ -453,7 +453,7 @@ fn without_descriptors_accepting_pauses_and_probes_continue() {
     assert_rests(&balancer);
     assert_eq!(balancer.node("n1")["healthy"], true, "{}", balancer.node("n1"));
     assert_eq!(balancer.primary().as_deref(), Some("n1"));
-    let said = balancer.log().lines().filter(|line| line.contains("accepting pauses")).count();
+    let said = balancer.log().lines().filter(|line| line.contains("pausing new connections")).count();
     assert!((1..=5).contains(&said), "{said} lines:\n{}", balancer.log());
     drop(clients);
     let client = connect_from("127.0.0.5", balancer.rw);

@@ -281,7 +281,7 @@ fn black_holed_primary(cluster: &PostgresCluster, balancer: &Balancer) {
     assert!(closed < BOUND + SLACK, "{closed:?}, the bound is {BOUND:?}");
     balancer.settle("db-1", &["db-2", "db-3"]);
     let log = balancer.log();
-    assert!(log.contains("node db-1 excluded") && log.contains("write connections were closed"), "{log}");
+    assert!(log.contains("node db-1 excluded") && log.contains(" write connections: "), "{log}");
 }
 
 // When two of the three nodes are down, no connection is routed to either of them.
@@ -322,7 +322,7 @@ fn failovers_are_followed_and_with_two_primaries_writes_are_refused() {
         Some(balancer.status()).filter(|status| status["old_write_connections"] == 0)
     });
     assert_eq!(status["epoch"], 2);
-    assert_eq!(balancer.node("db-1")["no_reads"], "it reports that it is a primary and was not chosen");
+    assert_eq!(balancer.node("db-1")["no_reads"], "it reports that it is a primary, but was not selected");
 
     // The other standby is also promoted manually, to the same timeline.
     let session = Session::open(balancer.rw);
@@ -332,7 +332,7 @@ fn failovers_are_followed_and_with_two_primaries_writes_are_refused() {
     assert_eq!(status["ambiguous"], serde_json::json!(["db-2", "db-3"]));
     assert!(reached(balancer.rw).unwrap_err().contains("no node available for RW connections"));
     let text = String::from_utf8(balancer.ask(&[]).stdout).unwrap();
-    assert!(text.contains("db-2 and db-3 are all primaries of the same database epoch"), "{text}");
+    assert!(text.contains("db-2 and db-3 are all primaries with the same database epoch"), "{text}");
     cluster.stop(2);
     until("db-2 serves again", || (balancer.primary().as_deref() == Some("db-2")).then_some(()));
     assert_eq!(reached(balancer.rw).as_deref(), Ok("db-2"));
@@ -347,13 +347,13 @@ fn failovers_are_followed_and_with_two_primaries_writes_are_refused() {
     until("a refusal", || reached(balancer.rw).err());
     until("why", || {
         let why = balancer.status()["no_primary"].as_str().unwrap_or_default().to_owned();
-        why.contains("db-1 has an older database epoch than 2").then_some(())
+        why.contains("db-1 may be a former primary: its database epoch is older than epoch 2").then_some(())
     });
     // This also holds after a restart, when no node can report that there was a newer epoch.
     balancer.restart();
     until("the same reason", || {
         let why = balancer.status()["no_primary"].as_str().unwrap_or_default().to_owned();
-        why.contains("db-1 has an older database epoch than 2").then_some(())
+        why.contains("db-1 may be a former primary: its database epoch is older than epoch 2").then_some(())
     });
     assert!(reached(balancer.rw).is_err());
     // The operator removes the lost nodes. This needs no restart and drops no open connection.
@@ -392,7 +392,11 @@ fn clients_stay_connected_while_the_monitoring_account_is_refused() {
     cluster.ask(0, "ALTER ROLE monitor PASSWORD 'changed'");
     unwatched("AUTHENTICATION_REFUSED");
     assert_eq!(reached(balancer.rw).as_deref(), Ok("db-1"), "new clients are served");
-    assert!(balancer.log().contains("node db-1 is alive and keeps its role"), "{}", balancer.log());
+    assert!(
+        balancer.log().contains("node db-1 is up but cannot be monitored, and keeps its last known role"),
+        "{}",
+        balancer.log()
+    );
     balancer.edit(&format!("password = \"{MONITOR_PASSWORD}\""), "password = \"changed\"");
     watched();
 
@@ -535,7 +539,7 @@ fn a_balancer_starts_before_its_nodes() {
     assert_eq!(reached(balancer.rw).as_deref(), Ok("db-2"));
     let log = balancer.log();
     assert!(
-        log.contains("node db-2 was secondary and is primary") && log.contains("epoch changed from 1 to 2"),
+        log.contains("node db-2 changed from secondary to primary") && log.contains("epoch changed from 1 to 2"),
         "{log}"
     );
     let proxy = "engine = \"postgres\"\nsource = \"203.0.113.9\"\nlanguage = \"fr\"";
@@ -587,7 +591,7 @@ fn certificates_of_the_manual_are_accepted(cluster: &PostgresCluster) {
         for balancer in [start("tls = \"required\""), trusting(trusted)] {
             until(certificate, || balancer.primary());
         }
-        trusting(other).reported("db-1", "probe_error", "none of the configured authorities");
+        trusting(other).reported("db-1", "probe_error", "not issued by any of the configured CAs");
     }
     // A server that supports TLS but only accepts the monitoring account without it.
     let rules = cluster.data(0).join("pg_hba.conf");
@@ -640,7 +644,7 @@ fn read_connections_of_a_standby_that_stays_behind_are_closed_on_request() {
     cluster.ask(1, "SELECT pg_wal_replay_pause()");
     asked(closing.rw, "CREATE TABLE orders (id int)");
     until("the close of the read session", || closed.node().is_none().then_some(()));
-    until("its line in the log", || closing.log().find("1 read connections to db-2 were closed: it is"));
+    until("its line in the log", || closing.log().find("closed 1 read connections to db-2: it is"));
     assert_eq!(reached(closing.ro).as_deref(), Ok("db-1"));
     assert!([writer, within_grace, by_default].iter().all(|open| open.node().is_some()));
 }

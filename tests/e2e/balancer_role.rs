@@ -21,9 +21,9 @@ fn the_files_of_a_nodes_balancers_are_checked_with_its_configuration() {
     assert!(rows.iter().any(|row| row["key"] == "balancers.good"), "{shown}");
     fs::write(hosts.path("listed.toml"), ports.file("[nodes]\nn1 = \"127.0.0.1:1\"")).unwrap();
     let said = check("listed = \"listed.toml\"\n").failed(1, "CONFIG_INVALID");
-    assert!(said.contains("listed.toml:1:1: remove [nodes]: the cluster holds this balancer's list"), "{said}");
+    assert!(said.contains("listed.toml:1:1: remove [nodes]: the cluster manages this balancer's list"), "{said}");
     let said = check("good = \"good.toml\"\nsecond = \"good.toml\"\n").failed(1, "CONFIG_INVALID");
-    assert!(said.contains("proxy.rw of second is") && said.contains("and so is proxy.rw of good"), "{said}");
+    assert!(said.contains("proxy.rw of second and proxy.rw of good both use"), "{said}");
     check("none = \"nowhere.toml\"\n").failed(1, "CONFIG_UNREADABLE");
     let said = check("No = \"good.toml\"\n").failed(1, "CONFIG_INVALID");
     assert!(said.contains("balancers.No must be a name"), "{said}");

@@ -97,7 +97,7 @@ fn from_nothing_to_bytes_through_a_link() {
     hosts.start(2);
 
     // Only a control node can tell that the cluster has no links.
-    for (host, wanted) in [(0, "there is no link yet"), (1, "this node knows of no link")] {
+    for (host, wanted) in [(0, "no links yet"), (1, "no links are known to this node")] {
         let listed = hosts.command(host, &["link", "list"]).output().unwrap();
         assert!(listed.stdout.starts_with(wanted.as_bytes()), "{listed:?}");
     }
@@ -426,10 +426,10 @@ fn a_dead_node_is_a_problem_from_any_node_and_a_removed_one_ends() {
     // the status for which systemd does not restart it.
     hosts.say(0, "node remove db-2 --yes").done();
     assert_eq!(hosts.nodes[3].as_mut().unwrap().wait().unwrap().code(), Some(3));
-    assert!(hosts.log(3).contains("db-2 was removed from harbour"), "{}", hosts.log(3));
+    assert!(hosts.log(3).contains("db-2 stopped because it was removed from harbour"), "{}", hosts.log(3));
     let away = hosts.say(2, "node");
     assert_eq!(away.exit, 3, "{away:?}");
-    assert!(away.text.contains("db-1 was removed from harbour"), "{away:?}");
+    assert!(away.text.contains("db-1 stopped because it was removed from harbour"), "{away:?}");
     // The node can rejoin by following the instructions in that message.
     fs::remove_dir_all(hosts.path("data-2")).unwrap();
     hosts.say(2, &Hosts::join(&hosts.token("node"), "db-1")).done();
@@ -455,7 +455,7 @@ fn a_changed_address_and_domain_reach_the_cluster_when_the_node_restarts() {
     });
     assert_eq!(shown["relay"]["domain"]["host"], "host-1", "what was there stays");
     eventually("the node logs the change", || {
-        hosts.log(1).contains("the cluster has taken this node's changed configuration")
+        hosts.log(1).contains("the cluster accepted this node's configuration change")
     });
 
     // If the cluster rejects the change, both the log and the status report it.

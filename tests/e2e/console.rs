@@ -143,7 +143,8 @@ fn scripts(fleet: &DemoFleet, console: &str) {
         assert!(!of["data"]["circuits"].as_array().unwrap().is_empty(), "{of}");
         let about = of["data"]["about"].as_str().unwrap();
         here += usize::from(about == format!("link files on relay {relay}"));
-        elsewhere += usize::from(about == format!("link files is not on relay {relay}, but here"));
+        elsewhere +=
+            usize::from(about == format!("link files does not use relay {relay}; showing its actual circuits"));
     }
     assert!(here > 0 && elsewhere > 0, "{here} relays carry it and {elsewhere} do not: {why}");
     assert_eq!(fleet.run("db", &["explain", "files", "nobody"])["error"]["code"], "RELAY_UNKNOWN");
@@ -183,7 +184,7 @@ fn alerts_of_others(fleet: &DemoFleet, console: &str) {
     });
     let told = alert(&page).unwrap();
     assert_eq!(told["subject"], "link blocked on web", "{told}");
-    assert!(told["message"].as_str().unwrap().starts_with("web reports: link blocked does not listen on"), "{told}");
+    assert!(told["message"].as_str().unwrap().starts_with("on web, link blocked cannot listen on"), "{told}");
     assert!(page["data"]["sentence"].as_str().unwrap().contains("degraded"), "{}", page["data"]["sentence"]);
     let removed = fleet.run("control-2", &["link", "remove", "blocked"]);
     assert!(removed["error"].is_null(), "{removed}");
@@ -306,7 +307,7 @@ fn silence(browser: &mut Browser, fleet: &DemoFleet, console: &str, trace: &str)
     let (status, _, body) = request(console, "GET", "/tree?node=par", "");
     let took = began.elapsed();
     assert_eq!(status, 200);
-    assert!(body.contains("par does not answer; this is its page from"), "{body}");
+    assert!(body.contains("par is unreachable; showing its page from"), "{body}");
     // Allow for the node's one-second timeout and for delays on a busy machine.
     assert!(took < Duration::from_secs(8), "{took:?}");
     // The pages of a cluster with problems are as readable as those of a healthy one.
@@ -327,7 +328,7 @@ fn silence(browser: &mut Browser, fleet: &DemoFleet, console: &str, trace: &str)
     assert!(silent.iter().any(|silent| silent["node"] == "par"), "{page}");
     assert!(page["data"]["steps"].as_array().unwrap().len() > 5, "{page}");
     let (_, _, body) = request(console, "GET", &format!("/trace/{trace}"), "");
-    assert!(body.contains("no answer: its steps are unknown"), "{body}");
+    assert!(body.contains("no response: its steps are unknown"), "{body}");
     for process in stopped {
         kill_process(process, Signal::CONT).unwrap();
     }

@@ -165,7 +165,8 @@ fn refused_elsewhere(fleet: &DemoFleet, console: &str) {
     });
     let (status, answer) = last;
     assert_eq!((status, answer.contains("CONSOLE_READ_ONLY")), (403, true), "{answer}");
-    assert!(answer.contains("the console of web is read-only") && answer.contains("console.act"), "{answer}");
+    let why = "on web from a console, because its console is read-only";
+    assert!(answer.contains(why) && answer.contains("console.act"), "{answer}");
     let (status, answer) = act(&own, &form(&reads, ""));
     assert_eq!((status, answer.contains("CONSOLE_READ_ONLY")), (403, true), "{answer}");
     let restarts = json(console, "/actor/node/links?node=web")["data"]["actor"]["restarts"].as_u64();

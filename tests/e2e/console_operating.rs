@@ -275,7 +275,7 @@ fn a_reader_enters_a_token(hosts: &Hosts, reader: &mut Operator, console: &str) 
     reader.open_form("workload/stop", "api");
     reader.keys_at(INPUT, &token(hosts, "eve", "act"));
     reader.press("run");
-    reader.sees("dialog[open] .outcome", "This is no token with the role operate");
+    reader.sees("dialog[open] .outcome", "This is not a valid token with the operate role");
     assert_ne!(workload(hosts)["status"]["state"], "stopped");
 
     reader.keys_at(INPUT, &token(hosts, "bob", "operate"));

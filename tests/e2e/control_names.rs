@@ -21,7 +21,7 @@ fn the_named_node_is_removed_and_never_the_one_with_that_id() {
     };
     hosts.until(0, "control list", |list| voters(list) == 5);
     let said = hosts.say(0, "node remove n5 --yes").failed(3, "NODE_UNKNOWN");
-    assert!(said.contains("ids are not accepted here"), "{said}");
+    assert!(said.contains("IDs are not accepted here"), "{said}");
 
     assert_eq!(hosts.say(4, "control remove n1 --yes").done()["node"], "n1");
     hosts.until(0, "node list", |list| names(list) == ["ams-1", "n2", "n3", "n4"]);

@@ -30,6 +30,14 @@ fn until_printed(hosts: &Hosts, host: usize, line: &str, wanted: &str) -> String
     }
 }
 
+/// Returns what `workload check` predicts for the loss of all control node hosts, without the row's padding.
+#[track_caller]
+fn outage_forecast(check: &str) -> &str {
+    let row = check.lines().find_map(|line| line.split_once("if all control node hosts fail:"));
+    let Some((_, forecast)) = row else { panic!("the forecast has no row for the control nodes:\n{check}") };
+    forecast.trim_start()
+}
+
 /// Starts three control nodes and two plain nodes, as `setup` would.
 fn five_hosts() -> Hosts {
     let mut hosts = cluster_on(Hosts::new(5), SERVER);
@@ -60,7 +68,7 @@ fn check_names_the_hosts_that_should_become_relays() {
     let hosts = five_hosts();
     add_workload(&hosts);
     let text = until_printed(&hosts, 0, "workload check api", "postroad node role web-4 relay");
-    assert!(text.contains("without the hosts of all control nodes it stops, since 0 of 3"), "{text}");
+    assert!(outage_forecast(&text).starts_with("it stops, because its lease would lose quorum (0 of 3"), "{text}");
     hosts.say(0, "workload stop api").done();
 }
 
@@ -80,7 +88,8 @@ fn av50_a_strict_replica_outlives_three_control_nodes() {
     // A lease that is not renewed expires after 8 s.
     sleep(Duration::from_secs(10));
     assert_eq!(ask(port), Some(epoch));
-    assert!(check.contains("without the hosts of all control nodes it keeps running"), "{check}");
+    let forecast = outage_forecast(&check);
+    assert!(forecast.starts_with("it keeps running") && !forecast.contains("clients cannot reach it"), "{check}");
 }
 
 #[test]
@@ -96,7 +105,7 @@ fn a_plain_node_counts_only_its_links_and_says_that_no_control_node_answers() {
     for host in 0..3 {
         hosts.signal(host, Signal::KILL);
     }
-    until_printed(&hosts, 3, "node list", "None of them answers web-3");
+    until_printed(&hosts, 3, "node list", "web-3 cannot reach any of them");
 }
 
 #[test]
@@ -114,7 +123,7 @@ fn mh24_every_view_says_how_old_stale_verdicts_are() {
             until_printed(&hosts, host, line, " [stale: ");
         }
         for line in ["status", "health route watch web --once"] {
-            until_printed(&hosts, host, line, "the verdicts on servers are stale: ");
+            until_printed(&hosts, host, line, "server health data is ");
         }
     }
     assert!(hosts.say(3, "health route show web").done()["stale_seconds"].as_u64() >= Some(15));

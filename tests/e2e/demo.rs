@@ -48,7 +48,7 @@ fn ctrl_c_leaves_nothing() {
     let output = child.wait_with_output().unwrap();
     assert_eq!(output.status.code(), Some(1));
     let said = String::from_utf8_lossy(&output.stderr);
-    assert!(said.contains("stopped by Ctrl-C"), "{said}");
+    assert!(said.contains("interrupted by Ctrl-C"), "{said}");
     assert!(processes(temporary.path()).is_empty(), "left: {:?}", processes(temporary.path()));
     assert_eq!(fs::read_dir(temporary.path()).unwrap().count(), 0, "its directory is left");
 }
@@ -76,7 +76,7 @@ fn after_a_long_stall_it_says_so_goes_on_and_fails_at_the_end() {
     let rest = told.collect::<Vec<_>>().join("\n");
     let output = child.wait_with_output().unwrap();
     let errors = String::from_utf8_lossy(&output.stderr);
-    assert!(rest.contains("that stall is longer") && rest.contains("All steps took"), "{rest}\n{errors}");
+    assert!(rest.contains("that stall exceeded the limit") && rest.contains("All steps took"), "{rest}\n{errors}");
     assert_eq!(output.status.code(), Some(1));
     assert!(errors.contains("a flow stalled for"), "{errors}");
     assert_all_gone(temporary.path());

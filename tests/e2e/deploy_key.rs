@@ -61,12 +61,12 @@ fn a_deploy_key_reaches_no_other_route_and_no_other_workload() {
     let shown = &ask("GET", "console/workloads/shop", "")["data"];
     let same = serde_json::json!({ "spec": shown["spec"], "changed": shown["changed"] }).to_string();
     let refused = ask("POST", "workloads/shop", &same);
-    assert!(refused["error"]["message"].as_str().unwrap().ends_with("it is a process of the host"), "{refused}");
+    assert!(refused["error"]["message"].as_str().unwrap().ends_with("it runs directly on the host"), "{refused}");
     let mut spec = shown["spec"].clone();
     spec["data"] = serde_json::json!({ "directories": ["/srv/vault"] });
     let with_data = serde_json::json!({ "spec": spec, "changed": shown["changed"] }).to_string();
     let refused = ask("POST", "workloads/shop", &with_data);
-    assert!(refused["error"]["message"].as_str().unwrap().ends_with("and this changes data"), "{refused}");
+    assert!(refused["error"]["message"].as_str().unwrap().ends_with("but this request changes data"), "{refused}");
     drop(input);
     assert!(bridge.wait().unwrap().success());
 }

@@ -77,14 +77,14 @@ fn lists_only_some_actors(screen: &str) -> bool {
 /// Navigates the terminal console with the keyboard.
 pub(crate) fn reads(fleet: &DemoFleet) {
     let pane = Pane::open(fleet, "control-1");
-    pane.shows("It survives the loss of any one host");
+    pane.shows("The cluster can survive the loss of any one host");
     pane.shows("control-2");
     pane.keys(&["?"]);
-    pane.shows("any key closes this");
+    pane.shows("press any key to close");
     // A terminal interprets Escape immediately followed by a key as Alt plus that key, so wait for Escape to take
     // effect first.
     pane.keys(&["Escape"]);
-    pane.until("the page without help", |screen| screen.contains("control-2") && !screen.contains("any key closes"));
+    pane.until("the page without help", |screen| screen.contains("control-2") && !screen.contains("any key to close"));
     pane.keys(&["2"]);
     pane.shows("actors, by busy");
     pane.keys(&["n", "n"]);
@@ -103,7 +103,7 @@ pub(crate) fn reads(fleet: &DemoFleet) {
     pane.keys(&["Escape"]);
     pane.until("the actor again", |screen| screen.contains("Messages") && !screen.contains("steps on"));
     pane.keys(&["3"]);
-    pane.shows("below it");
+    pane.shows("descendants");
     // The selected branch can be collapsed and expanded.
     pane.keys(&["h"]);
     pane.shows("▸ node");
@@ -115,7 +115,7 @@ pub(crate) fn reads(fleet: &DemoFleet) {
     pane.keys(&["4"]);
     pane.shows("voted for");
     pane.keys(&["5"]);
-    pane.shows("if it dies");
+    pane.shows("if it fails");
     pane.keys(&["q"]);
     eventually("q leaves", || !pane.tmux(&["list-sessions"]).contains("console"));
 }

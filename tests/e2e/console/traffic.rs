@@ -49,7 +49,7 @@ fn row_until(console: &str, list: &str, name: &str, mut holds: impl FnMut(&Value
 impl Traffic {
     pub(super) fn add(fleet: &DemoFleet) -> Self {
         let (_, _, empty) = request(&fleet.console, "GET", "/balancers", "");
-        assert!(empty.contains("There is no balancer yet") && empty.contains("postroad balancer add"), "{empty}");
+        assert!(empty.contains("No balancers yet") && empty.contains("postroad balancer add"), "{empty}");
         let [rw, ro, admin, broken, target] = [(); 5].map(|()| ports::free_address().to_string());
         let file = format!(
             "[proxy]\nrw = \"{rw}\"\nro = \"{ro}\"\nadmin = \"{admin}\"\nengine = \"custom\"\n\
@@ -159,7 +159,7 @@ impl Traffic {
         pane.keys(&["/", "files", "Enter"]);
         pane.until("one link", |screen| screen.contains("filter: files") && screen.contains("showing 1–1 of 1"));
         pane.keys(&["Enter"]);
-        pane.shows("if it dies");
+        pane.shows("if it fails");
         pane.keys(&["b"]);
         pane.shows("writes to n1, reads to n2");
         pane.shows("secondary");

@@ -116,7 +116,7 @@ fn an_unknown_value_is_left_out_with_a_warning_or_is_an_error_that_holds_the_ans
     let newer = changed("node list", |data| data["nodes"][0]["roles"] = json!(["control", "oracle"]));
     let list = printed(&run("node list --json", &newer).0);
     assert_eq!(list["data"]["nodes"][0]["roles"][1], "oracle");
-    assert_eq!(list["warnings"], json!(["the node is newer than this command, so the output leaves out: oracle"]));
+    assert_eq!(list["warnings"], json!(["the node is newer than this command, so the output omits: oracle"]));
     let newer = changed("status", |data| data["severity"] = json!("burning"));
     let error = printed(&run("status --json", &newer).0)["error"].take();
     assert_eq!(

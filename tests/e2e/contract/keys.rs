@@ -58,7 +58,9 @@ fn is_read(program: &Program, name: &str, kind: &str) -> bool {
     fs::write(&file, text).unwrap();
     let output = program.command(check).arg(&file).arg("--data").arg(directory.path()).output().unwrap();
     let said = String::from_utf8_lossy(&output.stderr);
-    let is_refused = said.contains(" is unknown") || (kind == "value" && said.contains(", must be"));
+    // Media tables and earlier releases use the last wording.
+    let is_unknown = ["unknown key ", "unknown section ", " is unknown"].iter().any(|words| said.contains(words));
+    let is_refused = is_unknown || (kind == "value" && said.contains(", must be"));
     matches!(output.status.code(), Some(0 | 1 | 3)) && !is_refused
 }
 

@@ -32,7 +32,7 @@ fn a_workload_gets_a_standby_and_moves_by_the_commands_that_are_suggested() {
     hosts.say(0, &format!("{add} srv/data")).failed(2, "USAGE");
     hosts.say(0, &format!("{add} {DATA} --max-pause 0.0001")).failed(2, "USAGE");
     hosts.say(0, &format!("{add} {DATA} --on any")).failed(3, "AVAILABILITY_HAS_MOUNTS");
-    prints(hosts, &format!("{add} {DATA}/"), &["stays on fra-1, which has data of it already"]);
+    prints(hosts, &format!("{add} {DATA}/"), &["stays on fra-1, which already has its data"]);
     prints(hosts, "workload data app", &["only on fra-1, in /srv/data\n", "workload set app --on NODE"]);
     prints(hosts, "workload check app", &["data in /srv/data: ", " in 1 file", "would pause it for about"]);
     hosts.say(0, "workload promote app --yes").failed(3, "DATA_NO_COPY");
@@ -42,9 +42,9 @@ fn a_workload_gets_a_standby_and_moves_by_the_commands_that_are_suggested() {
     assert!(hint.ends_with("postroad workload set app --on par-1"), "{hint}");
     // The console writes node lists in this form. The real change below proves that the dry run changed nothing.
     let plan =
-        ["would change", "+ on par-1", "no replica has to move", "needs a promotion", "would pause it for about"];
+        ["would change", "+ on par-1", "no replica has to move", "requires a promotion", "would pause it for about"];
     prints(hosts, "workload set app --on any --on par-1 --on fra-1 --dry-run", &plan);
-    prints(hosts, "workload set app --env A=b --dry-run", &["a rollout begins", "no failover"]);
+    prints(hosts, "workload set app --env A=b --dry-run", &["a rollout starts", "no failover"]);
     prints(hosts, "workload set app --dry-run", &["nothing to change", "no failover"]);
     hosts.say(0, "workload set app --on par-1 --mode available --dry-run").failed(3, "AVAILABILITY_HAS_MOUNTS");
     hosts.say(0, "workload set app --image web:1 --push --dry-run").failed(2, "USAGE");
@@ -52,9 +52,9 @@ fn a_workload_gets_a_standby_and_moves_by_the_commands_that_are_suggested() {
     prints(
         hosts,
         "workload set app --on par-1",
-        &["fra-1 owns its data. par-1 stands by", "even on a healthy owner", "no failover", undo],
+        &["fra-1 owns the data. The standby par-1", "even if the owner is healthy", "neither failover", undo],
     );
-    let steps = ["workload app runs on par-1", "par-1 owns the data, and fra-1 stands by", "move app fra-1"];
+    let steps = ["workload app is running on par-1", "par-1 owns the data, and fra-1 is the standby", "move app fra-1"];
     prints(hosts, "workload move app par-1", &steps);
     hosts.until(0, "workload data app", |data| data["owner"] == "par-1" && data["copy"].is_object());
     prints(hosts, "workload show app", &["owner     par-1", "standby   fra-1", " old, taken at ", "pause  "]);
@@ -75,11 +75,11 @@ fn a_workload_gets_a_standby_and_moves_by_the_commands_that_are_suggested() {
     hosts.say(0, &format!("apply {} --yes", files.display())).done();
     assert_eq!(hosts.say(0, "workload show app").done()["spec"], spec);
 
-    prints(hosts, "node drain par-1", &["workload app runs on fra-1", "par-1 is drained"]);
+    prints(hosts, "node drain par-1", &["workload app is running on fra-1", "par-1 is drained"]);
     hosts.say(0, "node resume par-1").done();
     hosts.say(0, "workload stop app").done();
-    prints(hosts, "workload move app par-1", &["workload app has stopped", "par-1 owns the data"]);
-    let places = ["Its data stays on par-1: /srv/data", "copied to fra-1 stays", "--on par-1 --on fra-1"];
+    prints(hosts, "workload move app par-1", &["workload app is stopped", "par-1 owns the data"]);
+    let places = ["Its data remains on par-1: /srv/data", "The copy on fra-1 remains", "--on par-1 --on fra-1"];
     prints(hosts, "workload remove app --yes", &places);
 }
 
@@ -101,8 +101,12 @@ fn a_failed_move_says_why_and_a_promotion_and_a_discard_ask_first() {
     fleet.hosts().until(0, "workload data app", |data| data["unreachable"] == json!(["fra-1"]));
     let question = fleet.hosts().say(0, "workload promote app").failed(3, "NOT_CONFIRMED");
     assert!(question.contains("loses everything written after"), "{question}");
-    let steps =
-        ["The copy on par-1 was taken at", "runs on par-1", "data stays untouched in /srv/data", "--discard fra-1"];
+    let steps = [
+        "The copy on par-1 was taken at",
+        "is running on par-1",
+        "data remains untouched in /srv/data",
+        "--discard fra-1",
+    ];
     prints(fleet.hosts(), "workload promote app --yes", &steps);
 
     fleet.revive(1);
@@ -111,6 +115,6 @@ fn a_failed_move_says_why_and_a_promotion_and_a_discard_ask_first() {
     assert!(question.contains(DATA) && question.contains("exists nowhere else"), "{question}");
     assert!(fleet.data(1).join("log").exists());
     fleet.hosts().say(0, "workload set app --off fra-1").done();
-    prints(fleet.hosts(), "workload data app --discard fra-1 --yes", &["fra-1 has deleted its data of app"]);
+    prints(fleet.hosts(), "workload data app --discard fra-1 --yes", &["deleted the data of app on fra-1"]);
     assert!(!fleet.data(1).join("log").exists());
 }

@@ -265,7 +265,7 @@ async fn a_move_fails_if_something_still_writes() {
         if call == "open" { fs::write(&file, "2") } else { Ok(()) }
     });
     let (sent, received) = bed.try_copy(moving(&bed)).await;
-    assert!(sent.unwrap_err().to_string().contains("something else") && received.is_err());
+    assert!(sent.unwrap_err().to_string().contains("is writing to") && received.is_err());
 }
 
 #[tokio::test]

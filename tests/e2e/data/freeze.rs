@@ -196,13 +196,16 @@ fn a_frozen_replica_stands_still_and_only_an_unbroken_freeze_is_confirmed() {
         for value in values {
             switch(&group, value);
         }
-        assert!(node.block_on(replica.thaw()).unwrap_err().contains("another program has thawed"), "{values:?}");
+        assert!(node.block_on(replica.thaw()).unwrap_err().contains("another program thawed"), "{values:?}");
         host.assert_runs("log");
     }
 
     node.block_on(replica.freeze(SHORT)).unwrap();
     host.assert_runs("log");
-    assert_eq!(node.block_on(replica.thaw()).unwrap_err(), "the replica was thawed at its limit of 2 s");
+    assert_eq!(
+        node.block_on(replica.thaw()).unwrap_err(),
+        "the replica was thawed after reaching the pause limit of 2 s"
+    );
 }
 
 #[test]

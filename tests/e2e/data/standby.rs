@@ -19,7 +19,7 @@ const IDLE: &str = "#!/bin/sh\nwhile :; do sleep 1; done\n";
 fn add_app(fleet: &DataHosts) {
     let run = fleet.program("app", IDLE);
     let flags = format!("--data-in {DATA} --on fra-1 --on par-1 --failover fast --copy-every 2 --max-pause 20");
-    let price = ["reaches 2 of the relays ", "If 2 of them are down, it stops even on a healthy owner"];
+    let price = ["can reach 2 of the relays ", "If 2 of them are down, it stops even if the owner is healthy"];
     prints(fleet.hosts(), &format!("workload add app --run {run} {flags}"), &price);
     fleet.hosts().until(0, "workload data app", |data| data["copy"].is_object());
 }
@@ -36,7 +36,7 @@ fn check_and_status_name_a_link_that_leads_out_of_the_data() {
     let set = fleet.hosts().command(0, &set.split(' ').collect::<Vec<_>>()).output().unwrap();
     let said = String::from_utf8_lossy(&[set.stdout, set.stderr].concat()).into_owned();
     assert!(set.status.success() && said.contains("app cannot rely on a standby if fra-1 is lost"), "{said}");
-    assert!(!said.contains("you recover by a promotion"), "{said}");
+    assert!(!said.contains("is lost, promote the standby"), "{said}");
     fleet.hosts().until(0, "workload data app", |data| data["copy"].is_object());
 
     let words = "pg_wal in /srv/data is a symbolic link to /srv/wal";
@@ -65,18 +65,18 @@ fn a_promotion_says_beforehand_what_the_standby_lacks_and_goes_on_without_a_newe
     let lacks_both = |data: &Value| data["uncopied"] == json!(["/srv/more"]) && data["start_obstacle"].is_string();
     fleet.hosts().until(0, "workload data app", lacks_both);
     let question = fleet.hosts().say(0, "workload promote app").failed(3, "NOT_CONFIRMED");
-    assert!(question.contains("nothing in /srv/more") && question.contains("stays down until par-1"), "{question}");
+    assert!(question.contains("no data in /srv/more") && question.contains("stay down until par-1"), "{question}");
 
     // The CLI of an earlier release sends this order without mentioning the directory.
     let client = Client::new(fleet.hosts().path("data-0/api.sock"), String::new());
     let name: Name = "app".parse().unwrap();
     let order = WorkloadDataOrder::Promote { node: None };
     let refused = client.send(endpoint::WORKLOAD_DATA_ORDER.with(&name, &order)).unwrap_err();
-    assert!(refused.code == "DATA_NO_COPY" && refused.message.contains("lacks /srv/more"), "{}", refused.message);
+    assert!(refused.code == "DATA_NO_COPY" && refused.message.contains("is missing /srv/more"), "{}", refused.message);
 
     fleet.program("app", IDLE);
     fleet.hosts().until(0, "workload data app", |data| data["start_obstacle"].is_null());
-    prints(fleet.hosts(), "workload promote app --yes", &["the copy lacks /srv/more", "runs on par-1"]);
+    prints(fleet.hosts(), "workload promote app --yes", &["the copy is missing /srv/more", "is running on par-1"]);
     assert_eq!(fs::read_to_string(fleet.data(2).join("rows")).unwrap(), "kept");
 }
 

@@ -48,7 +48,7 @@ fn the_copy_is_shown_everywhere_and_a_stale_one_is_an_alert() {
         let metrics = page("/metrics");
         let has_metric =
             |name| metrics.contains(&format!("postroad_workload_copy_{name}_seconds{{workload=\"app\"}} "));
-        ["age of the copy", "par-1, if promoted", "until you promote par-1"].iter().all(|it| workloads.contains(it))
+        ["copy age", "par-1, if promoted", "until you promote par-1"].iter().all(|it| workloads.contains(it))
             && has_metric("age")
             && has_metric("pause")
     });
@@ -87,26 +87,26 @@ fn a_workload_that_waits_for_its_data_says_why_and_what_to_do() {
     let change = |cause, step| json!({ "cause": cause, "step": step, "to": "b", "waits_for": "x" });
     let outcome = |ended: u64| json!({ "cause": "move", "step": "stopping", "to": "a", "ended": ended });
     let automatic = |loss: u32| json!({ "unreachable": ["a"], "promote_after_seconds": 120, "max_loss_seconds": loss });
-    let by_hand = "3 min old; to run it there and lose what was written since: postroad workload promote shop";
+    let by_hand = "3 min old. To fail over to that copy and lose all later writes: postroad workload promote shop";
     for (data, is_move, expected) in [
-        (json!({}), false, "a, which has its data, is about to start it"),
+        (json!({}), false, "it is about to start on a, which has its data"),
         (json!({ "unreachable": ["a"] }), false, by_hand),
         (json!({ "unreachable": ["a"], "copy": null }), false, "its standby b has no copy, so bring a back"),
         (json!({ "unreachable": ["a", "b"], "copy": null }), false, "its standby b is unreachable, so bring a back"),
-        (automatic(900), false, "is promoted after 2 min of silence"),
+        (automatic(900), false, "is promoted automatically after 2 min without contact"),
         (automatic(60), false, by_hand),
         (
             json!({ "troubles": trouble("a", "lost") }),
             false,
-            "its disk again; or go on from that copy: postroad workload promote shop;",
+            "remount its disk, or continue from that copy: postroad workload promote shop;",
         ),
         (json!({ "troubles": trouble("a", "lost"), "copy": null }), false, "postroad workload promote shop a"),
-        (json!({ "is_doubted": true, "unreachable": ["b"] }), false, "unreachable: b; if those are lost"),
-        (json!({ "change": change("move", "stopping") }), true, "it moves to b with its data: x"),
-        (json!({ "change": change("move", "stopping"), "unreachable": ["a"] }), false, "it moves to b"),
+        (json!({ "is_doubted": true, "unreachable": ["b"] }), false, "unreachable: b. If those hosts are lost"),
+        (json!({ "change": change("move", "stopping") }), true, "it is moving to b with its data: x"),
+        (json!({ "change": change("move", "stopping"), "unreachable": ["a"] }), false, "it is moving to b"),
         (json!({ "change": change("promotion", "closing") }), false, "b is being promoted: x"),
-        (json!({ "outcome": outcome(NOW.0 - 2_000) }), true, "it is starting on a; the move has made a the owner"),
-        (json!({ "outcome": outcome(NOW.0 - 61_000) }), false, "is about to start it"),
+        (json!({ "outcome": outcome(NOW.0 - 2_000) }), true, "it is starting on a; the move made a the owner"),
+        (json!({ "outcome": outcome(NOW.0 - 61_000) }), false, "is about to start on a"),
     ] {
         let status = workload("down", &data);
         let reason = status.why(NOW).unwrap();
@@ -121,11 +121,11 @@ fn a_workload_that_waits_for_its_data_says_why_and_what_to_do() {
 fn a_stale_copy_has_its_latest_reason_and_a_next_step() {
     for (mut data, message, hint) in [
         (json!({}), "every 1 min, but the copy on b is 3 min old", "workload data shop"),
-        (json!({ "troubles": trouble("a", "pause-too-short") }), "a says: so it says", "set shop --max-pause"),
-        (json!({ "troubles": trouble("b", "no-room"), "copy": null }), "b has no copy; b says: so", "Mend that"),
+        (json!({ "troubles": trouble("a", "pause-too-short") }), "a reports: so it says", "set shop --max-pause"),
+        (json!({ "troubles": trouble("b", "no-room"), "copy": null }), "b has no copy; b reports: so", "Fix the error"),
         (json!({ "unreachable": ["b"] }), "b, which is unreachable, is 3 min old", "set shop --off b --on NODE"),
         (json!({ "unreachable": ["a"] }), "its owner a is unreachable", "workload data shop"),
-        (json!({ "sending": { "to": "b", "total_bytes": 9 } }), "a copy is under way, 0 B of 9 B read", "data shop"),
+        (json!({ "sending": { "to": "b", "total_bytes": 9 } }), "a copy is in progress, 0 B of 9 B read", "data shop"),
     ] {
         assert_eq!(workload("running", &data).stale_copy(), None);
         data["is_stale"] = json!(true);
@@ -139,6 +139,6 @@ fn a_replaced_owner_becomes_the_standby_by_a_discard() {
     assert_eq!(workload("running", &json!({})).way_to_standby(), None);
     let replaced = workload("running", &json!({ "standby": null, "copy": null, "replaced": [{ "node": "b" }] }));
     assert!(replaced.way_to_standby().unwrap().contains("postroad workload data shop --discard b"));
-    assert_eq!(replaced.why_immovable(NOW).as_deref(), Some("b: it keeps old data"));
+    assert_eq!(replaced.why_immovable(NOW).as_deref(), Some("b: it still holds old data"));
     assert_eq!(workload("running", &json!({ "troubles": trouble("a", "pause-too-short") })).why_immovable(NOW), None);
 }

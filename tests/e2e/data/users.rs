@@ -162,6 +162,6 @@ fn a_host_that_no_longer_runs_workloads_takes_no_copy() {
     fleet.hosts().configure(PAR, "");
     fleet.hosts().say(PAR, "node reload").done();
     fs::write(data.join("later"), "text").unwrap();
-    await_trouble(&fleet, &["this host runs no workloads"]);
+    await_trouble(&fleet, &["this host does not run workloads"]);
     assert!(!fleet.data(PAR).join("later").exists());
 }

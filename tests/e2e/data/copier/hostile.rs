@@ -65,7 +65,7 @@ async fn a_path_that_leaves_the_data_is_refused() {
             true
         };
         let (sent, received) = Box::pin(bed.through(bed.sending(), rewrite)).await;
-        assert!(sent.is_err() && received.unwrap_err().to_string().starts_with("the other host has sent"), "{hostile}");
+        assert!(sent.is_err() && received.unwrap_err().to_string().starts_with("the other host sent"), "{hostile}");
         assert_eq!(fs::read(bed.standby.path("victim")).unwrap(), b"good");
     }
 }
@@ -100,7 +100,7 @@ async fn a_frame_with_any_byte_changed_leaves_a_whole_generation() {
 async fn a_silent_or_boundless_peer_ends_the_copy_and_freezes_nothing() {
     let mut bed = CopierBed::new(&[("data/file", b"1")]).await;
     for (bytes, why) in
-        [(&[][..], "silent for 30 s"), (&[255; 8], "too long"), (&[1, 0, 0, 0, 0, 0, 0, 0, 9], "format 9")]
+        [(&[][..], "did not respond for 30 s"), (&[255; 8], "too long"), (&[1, 0, 0, 0, 0, 0, 0, 0, 9], "format 9")]
     {
         let (mut near, mut far) = duplex(1 << 16);
         far.write_all(bytes).await.unwrap();
