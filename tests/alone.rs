@@ -46,7 +46,7 @@ fn two_relays_die_one_is_drained_and_nothing_is_lost() {
     assert_eq!((&reload["kept"], &reload["reset"]), (&14.into(), &0.into()), "{data:#} {story}");
     let nodes = data["place"]["nodes"].as_array().unwrap();
     assert_eq!(nodes.len(), 8);
-    assert!(story.lines().count() > 8 && story.contains("nothing lost"), "{story}");
+    assert!(story.lines().count() > 8 && story.contains("no data lost"), "{story}");
     assert!(story.lines().all(|line| line.chars().count() <= 100), "{story}");
     if data["takeover"].is_null() {
         let warning = story.lines().find(|line| line.contains("no workload is shown"));
@@ -72,11 +72,11 @@ fn assert_other_steps(data: &Value, story: &str) {
     assert_eq!(data["actor"]["restarts"], 1, "{data:#}");
     assert_eq!(data["actor"]["supervisor"], "node/links", "{data:#}");
 
-    let headings = ["The cluster", "Links", "Health", "Workloads", "Database balancer", "Media balancer", "Actors"];
+    let headings = ["Cluster", "Links", "Health", "Workloads", "Database balancer", "Media balancer", "Actors"];
     for heading in headings {
         assert!(story.contains(&format!("\n{heading}: ")), "no heading {heading}: {story}");
     }
-    for words in ["stand-ins", "without --once", "cargo run --bin simulations -- replay 17"] {
+    for words in ["mock PostgreSQL servers", "Without --once", "cargo run --bin simulations -- replay 17"] {
         assert!(story.contains(words), "{words}: {story}");
     }
 }

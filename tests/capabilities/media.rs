@@ -77,7 +77,7 @@ fn a_table_is_published_compared_and_restored() {
 
     let shown = printed(&hosts, CONTROL, "media show");
     let pinned = format!("{shown}[pins]\n'live/final' = 'fra'\n");
-    let pin = json!("the pin of live/final is fra, was not set");
+    let pin = json!("the pin for live/final is fra, was not set");
     assert_eq!(publish(&hosts, &pinned, "--dry-run").done()["changes"], json!([pin]));
     publish(&hosts, &pinned.replace("'fra'", "'par'"), "").failed(1, "CONFIG_INVALID");
     for flags in ["--dry-run", ""] {
@@ -100,7 +100,10 @@ fn a_table_is_published_compared_and_restored() {
             is_in_force(status) && status["balancers"][0]["report"]["version"].as_u64() >= third
         });
     }
-    until_it_has(|| printed(&hosts, WEB, "media status"), &["maximum age 30 s", "to the slowest balancer, web-1"]);
+    until_it_has(
+        || printed(&hosts, WEB, "media status"),
+        &["maximum age 30 s", "to reach the slowest balancer, web-1"],
+    );
     // Such a node has no admin port, so the command asks the node itself.
     assert_eq!(hosts.say(WEB, "balancer status").done()["relays"][0]["name"], "fra");
     until_it_has(|| printed(&hosts, WEB, "status"), &["media     table v"]);
@@ -114,10 +117,10 @@ fn a_table_is_published_compared_and_restored() {
         publish(&hosts, &table, "").done();
         publish(&hosts, &mistyped, "").text
     };
-    until_it_has(add_mistyped_relay, &["web-1 does not reach media relay par"]);
+    until_it_has(add_mistyped_relay, &["web-1 cannot reach media relay par"]);
 
     hosts.signal(CONTROL, Signal::KILL);
-    let own_view = ["only what the balancer on web-1 knows", "\nweb-1 ", "\nfra "];
+    let own_view = ["only the view of the balancer on web-1", "\nweb-1 ", "\nfra "];
     until_it_has(|| printed(&hosts, WEB, "media status"), &own_view);
     assert_eq!(hosts.signal(WEB, Signal::TERM), Some(0));
 }

@@ -40,7 +40,7 @@ fn is_writing(hosts: &Hosts, workload: &Value) -> bool {
 /// Why the system gives a replica no namespaces, as Ubuntu and most containers do for other users than root.
 fn refusal_of_host(workload: &Value) -> Option<&str> {
     let reason = workload["status"]["reason"].as_str()?;
-    let is_refusal = reason.contains("user namespace") || reason.contains("a new /proc was refused");
+    let is_refusal = reason.contains("user namespace") || reason.contains("could not mount a new /proc");
     is_refusal.then_some(reason)
 }
 

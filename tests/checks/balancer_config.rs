@@ -31,14 +31,14 @@ fn check(text: &str, mode: u32) -> (String, Option<i32>) {
 // DB-40: only `rw`, `[nodes]` and `user` are required.
 #[test]
 fn the_least_configuration_is_enough() {
-    assert_eq!(check(MINIMAL, 0o600), ("proxy.toml: nothing is wrong; 1 nodes\n".to_owned(), Some(0)));
+    assert_eq!(check(MINIMAL, 0o600), ("proxy.toml: no problems found; 1 nodes\n".to_owned(), Some(0)));
 }
 
 #[test]
 fn a_check_with_warnings_does_not_say_that_nothing_is_wrong() {
     let (said, status) = check(&format!("[proxy]\nengine = \"mysql\"\n{}", &MINIMAL[8..]).replace("db-1", "1"), 0o600);
-    assert!(said.contains("MySQL cannot read PROXY headers"), "{said}");
-    assert!(said.ends_with("proxy.toml: no error, but 1 warning; 1 nodes\n") && status == Some(0), "{said}");
+    assert!(said.contains("MySQL does not support PROXY headers"), "{said}");
+    assert!(said.ends_with("proxy.toml: no errors, 1 warning; 1 nodes\n") && status == Some(0), "{said}");
 }
 
 // DB-46: syntax errors, unknown keys and out-of-range values are each reported with line and column.
@@ -49,37 +49,34 @@ fn errors_have_line_and_column() {
     let with = |more: &str| format!("{MINIMAL}{more}");
     let many = (0..64).map(|node| format!("n{node} = \"10.0.1.{node}:1\"\n")).collect::<Vec<_>>().concat();
     let table = [
-        (with("period_ms = 50"), "proxy.toml:7:13: monitor.period_ms is 50, at least 100"),
-        (with("timeout_ms = 60001"), "proxy.toml:7:14: monitor.timeout_ms is 60001, at most 60000"),
-        (with("unhealthy_after = 0"), "monitor.unhealthy_after is 0, at least 1"),
-        (with("perod_ms = 500"), "proxy.toml:7:1: monitor.perod_ms is unknown; did you mean period_ms?"),
+        (with("period_ms = 50"), "proxy.toml:7:13: monitor.period_ms is 50, must be at least 100"),
+        (with("timeout_ms = 60001"), "proxy.toml:7:14: monitor.timeout_ms is 60001, must be at most 60000"),
+        (with("unhealthy_after = 0"), "monitor.unhealthy_after is 0, must be at least 1"),
+        (with("perod_ms = 500"), "proxy.toml:7:1: unknown key monitor.perod_ms; did you mean period_ms?"),
         (with("tls = \"maybe\""), "monitor.tls is \"maybe\", must be preferred, required or disabled"),
-        (with("active_weight = 2"), "monitor.active_weight is unknown; it belongs to [routing]"),
+        (with("active_weight = 2"), "unknown key monitor.active_weight; it belongs in [routing]"),
         (with("[routing]\nprimary_in_ro = 1"), "proxy.toml:8:17: routing.primary_in_ro is 1, must be true or false"),
-        (with("[routing]\nmax_lag_seconds = -1"), "routing.max_lag_seconds is -1, at least 0"),
-        (with("[rooting]\n"), "section [rooting] is unknown; did you mean [routing]?"),
-        (with("user = 'twice'"), "proxy.toml:7:1: this is not valid TOML"),
-        (with("[proxy"), "this is not valid TOML"),
-        (MINIMAL.replace("rw =", "ro ="), "proxy.rw is missing, and it is required"),
-        (MINIMAL.replace("user = \"watch\"", ""), "monitor.user is missing, and it is required"),
-        (MINIMAL.replace("db-1 = \"10.0.0.1:5432\"", ""), "[nodes] is empty, and at least one node is required"),
+        (with("[routing]\nmax_lag_seconds = -1"), "routing.max_lag_seconds is -1, must be at least 0"),
+        (with("[rooting]\n"), "unknown section [rooting]; did you mean [routing]?"),
+        (with("user = 'twice'"), "proxy.toml:7:1: invalid TOML"),
+        (with("[proxy"), "invalid TOML"),
+        (MINIMAL.replace("rw =", "ro ="), "proxy.rw is required"),
+        (MINIMAL.replace("user = \"watch\"", ""), "monitor.user is required"),
+        (MINIMAL.replace("db-1 = \"10.0.0.1:5432\"", ""), "[nodes] is empty, but at least one node is required"),
         (MINIMAL.replace(":5432", ""), "proxy.toml:4:8: nodes.db-1 is \"10.0.0.1\", must be HOST:PORT"),
         (MINIMAL.replace("db-1", "\"a/b\""), "proxy.toml:4:1: nodes.a/b is not a valid id"),
         (
             format!("[proxy]\nadmin = \"0.0.0.0:1\"\n{}", &MINIMAL[8..]),
             "proxy.admin is \"0.0.0.0:1\", must be a loopback address",
         ),
-        (
-            format!("[proxy]\nengine = \"custom\"\n{}", &MINIMAL[8..]),
-            "custom.query is missing, and the engine is custom",
-        ),
+        (format!("[proxy]\nengine = \"custom\"\n{}", &MINIMAL[8..]), "custom.query is required for the custom engine"),
         (with("tls_ca = \"nowhere.pem\""), "could not read monitor.tls_ca nowhere.pem"),
         (with("tls_ca = \"proxy.toml\""), "could not read monitor.tls_ca proxy.toml: it"),
         (with("tls_ca_patroni = \"/dev/zero\""), "could not read monitor.tls_ca_patroni /dev/zero: it"),
         (with("password_file = \"/dev/zero\""), "could not read monitor.password_file /dev/zero: it"),
         (MINIMAL.replace("[nodes]", "log_file = \"no/log\"\n[nodes]"), "could not use proxy.log_file no/log"),
         (MINIMAL.replace("[nodes]", "data = \"proxy.toml\"\n[nodes]"), "could not use proxy.data proxy.toml"),
-        (MINIMAL.replace("[monitor]", &format!("{many}[monitor]")), "[nodes] names 65 nodes, at most 64"),
+        (MINIMAL.replace("[monitor]", &format!("{many}[monitor]")), "[nodes] lists 65 nodes, but the limit is 64"),
     ];
     for (text, expected) in table {
         let (said, status) = check(&text, 0o600);
@@ -105,7 +102,9 @@ fn a_wrong_file_or_log_stops_the_start() {
 #[test]
 fn passwords_are_kept() {
     let text = format!("{MINIMAL}password = \"hush\"\n");
-    assert!(check(&text, 0o644).0.contains("holds a password and others can read it: chmod 600 proxy.toml"));
+    assert!(
+        check(&text, 0o644).0.contains("contains a password and is readable by other users: run chmod 600 proxy.toml")
+    );
     assert!(!check(&text, 0o640).0.contains("warning"));
     for wrong in ["password = 12345", "password = \"12345", "password = \"12345\"\nperiod_ms = 1"] {
         let (said, status) = check(&format!("{MINIMAL}{wrong}\n"), 0o600);
@@ -131,7 +130,7 @@ fn files_are_read_as_people_save_them() {
 #[test]
 fn mysql_is_told_of_the_setting_that_it_needs() {
     let (said, status) = check(&MINIMAL.replace("[nodes]", "engine = \"mysql\"\n[nodes]"), 0o600);
-    assert!(said.contains("set [routing] proxy_protocol = false") && status == Some(0), "{said}");
+    assert!(said.contains("Set [routing] proxy_protocol = false") && status == Some(0), "{said}");
 }
 
 // DB-35, together with `mariadb_sees_the_clients_address_and_a_failover_with_an_epoch_is_followed`.
@@ -139,7 +138,8 @@ fn mysql_is_told_of_the_setting_that_it_needs() {
 fn missing_proxy_headers_cause_a_warning() {
     let text = format!("{MINIMAL}[routing]\nproxy_protocol = false\n");
     let (said, status) = check(&text, 0o600);
-    assert!(said.contains("warning: routing.proxy_protocol is false: the nodes see this balancer's address"), "{said}");
+    assert!(said.contains("warning: the nodes see this balancer's address"), "{said}");
+    assert!(said.contains("because routing.proxy_protocol is false"), "{said}");
     assert_eq!(status, Some(0));
     let postgres = text.replace("[proxy]\n", "[proxy]\nengine = \"postgres\"\n");
     assert!(!check(&postgres, 0o600).0.contains("warning"));
@@ -176,7 +176,7 @@ fn a_balancer_that_does_not_run_is_reported() {
     let directory = tempfile::tempdir().unwrap();
     let output = postroad(directory.path(), &["balancer", "status", "--admin", "127.0.0.1:1"]);
     let said = String::from_utf8(output.stderr).unwrap();
-    assert!(said.contains("no balancer answers on 127.0.0.1:1"), "{said}");
+    assert!(said.contains("could not connect to a balancer on 127.0.0.1:1"), "{said}");
     assert_eq!(output.status.code(), Some(4));
     let output = postroad(directory.path(), &["balancer", "database"]);
     assert_eq!(output.status.code(), Some(2));

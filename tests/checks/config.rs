@@ -88,7 +88,7 @@ fn a_bad_variable_is_named_with_its_bound() {
     let failure = load("", &[("POSTROAD_LINK_FLOW_WAIT_SECONDS", "7200")]).unwrap_err();
     assert_eq!(
         failure.to_string(),
-        "POSTROAD_LINK_FLOW_WAIT_SECONDS: link.flow_wait_seconds is 7200, at most 3600 \
+        "POSTROAD_LINK_FLOW_WAIT_SECONDS: link.flow_wait_seconds is 7200, must be at most 3600 \
          (a flow that waits longer than an hour holds its buffers for nothing)"
     );
     assert_eq!((failure.code.as_ref(), failure.kind), ("CONFIG_INVALID", Kind::Failed));

@@ -262,7 +262,7 @@ mod tests {
             collector.finish().pop().unwrap().message
         };
         for (errors, start, end) in [
-            (&["refused"; 5][..], "5 of 5 probers fail now (", " and 2 more): connect: refused"),
+            (&["refused"; 5][..], "5 of 5 probers currently fail (", " and 2 more): connect: refused"),
             (&["late", "", "refused", "refused"][..], "3 of 4 probers", "): connect: refused (2), connect: late (1)"),
             (&[""][..], "earlier, 2 of 2", "do not reach it"),
         ] {

@@ -381,7 +381,10 @@ fn no_update_is_offered_while_a_control_node_is_two_minor_versions_behind() {
 fn both_steps_that_are_advised_to_a_fleet_two_minor_versions_behind_lead_on() {
     let mut bench = Bench::new(2);
     let hint = |bench: &Bench, version| bench.plan(version).refusal.unwrap().hint;
-    assert!(hint(&bench, "0.5.0").contains("a release 0.3.x first") && hint(&bench, "1.1.0").contains(" 1.0.x first"));
+    assert!(
+        hint(&bench, "0.5.0").contains("a 0.3.x release first")
+            && hint(&bench, "1.1.0").contains(" 1.0.x release first")
+    );
     for version in [NEW, "0.4.0"] {
         assert_eq!(refusal(&bench.plan(version)), None, "{version}");
         bench.act(start(version, 1)).unwrap();
@@ -389,7 +392,7 @@ fn both_steps_that_are_advised_to_a_fleet_two_minor_versions_behind_lead_on() {
     }
     assert!([AMS, FRA, PAR, WEB, DB].iter().all(|node| bench.program(*node).version == "0.4.0"));
 
-    assert!(hint(&bench, "0.7.0").contains("install 0.7.0 on each control node by hand"));
+    assert!(hint(&bench, "0.7.0").contains("install 0.7.0 manually on each control node"));
     bench.program(AMS).version = "0.7.0".to_owned();
     assert_eq!(refusal(&bench.plan("0.7.0")), None);
 }
@@ -437,9 +440,9 @@ fn the_plan_names_the_nodes_whose_websockets_media_sessions_or_flows_would_end()
         bench.plan(NEW).nodes.into_iter().filter(|node| node.id >= WEB).map(|node| node.interruptions).collect()
     };
     let expected = [
-        ["WebSockets and event streams of its HTTP ingress are closed"],
+        ["WebSockets and event streams on its HTTP ingress are closed"],
         ["its media sessions are told to reconnect"],
-        ["flows to nodes of an older release are reset: 3 now"],
+        ["connections to nodes on an older release are reset (currently 3)"],
     ];
     assert_eq!(interruptions(&bench), expected);
     bench.program(WEB).version = NEW.to_owned();
@@ -535,8 +538,8 @@ fn no_update_leaves_a_node_of_a_stopped_one_behind_without_a_word() {
     let mut bench = Bench::observing();
     bench.until(FRA, Phase::Observing);
     bench.act(UpdateAction::Pause).unwrap();
-    let replaced = "This update takes the place of the update to 0.3.0, which has not finished";
-    let lost = "After this update has begun, 0.3.0 can no longer be undone on fra";
+    let replaced = "This update replaces the update to 0.3.0, which has not finished";
+    let lost = "Once this update starts, 0.3.0 can no longer be rolled back on fra";
     assert_eq!(bench.plan("0.3.1").warnings, [replaced, lost]);
     assert!(bench.plan(NEW).warnings.is_empty(), "the run is continued");
     bench.act(UpdateAction::Abandon).unwrap();

@@ -347,9 +347,15 @@ mod tests {
                 serde_json::from_value(json!(["a", "b", "c"].map(|relay| json!({ "relay": relay })))).unwrap();
             status.unreached = silent.iter().map(|node| ((*node).to_owned(), String::new())).collect();
             let text = output(&workload, Style::default()).human;
-            assert_eq!(text.contains("keeps running without any other"), keeps_running, "{text}");
-            assert_eq!(text.contains("voting relays b, c, so it stops"), !keeps_running, "{text}");
+            let survives = row("if any one host fails:", "it keeps running");
+            assert_eq!(text.contains(&survives), keeps_running, "{text}");
+            assert_eq!(text.contains("it stops until the voting relays b, c are back"), !keeps_running, "{text}");
         }
+    }
+
+    /// A row of the survival forecast, padded to the width of "if all control node hosts fail:".
+    fn row(failure: &str, effect: &str) -> String {
+        format!("{failure:<31} {effect}")
     }
 
     /// A strict workload that runs on `a`.
@@ -373,11 +379,14 @@ mod tests {
         });
         let checked = output(&running(&verdict), Style::default());
         for line in [
-            "without a it moves to b after about 9 s",
-            "without the site ams it stops, since 1 of 3 voting relays would be left, and it needs 2",
-            "without the hosts of all control nodes it keeps running; meanwhile it can fail over to b",
+            row("if a fails:", "it fails over to b after about 9 s"),
+            row(
+                "if site ams fails:",
+                "it stops, because its lease would lose quorum (1 of 3 voting relays left, 2 required)",
+            ),
+            row("if all control node hosts fail:", "it keeps running, and can still fail over to b"),
         ] {
-            assert!(checked.human.contains(line), "{}", checked.human);
+            assert!(checked.human.contains(&line), "{}", checked.human);
         }
         assert_eq!(checked.exit, None);
     }
@@ -402,10 +411,10 @@ mod tests {
         workload.status.as_mut().unwrap().data = Some(Box::default());
         let text = output(&workload, Style::default()).human;
         assert!(
-            text.contains("without its replica on a, it stops, since a promotion needs the control nodes"),
+            text.contains("its replica on a is lost; it stops, because a promotion requires the control nodes"),
             "{text}"
         );
-        assert!(text.contains("the owner of its data must be on a host") && !text.contains("its votes move"), "{text}");
+        assert!(text.contains("keep its data on a host that is not") && !text.contains("its votes move"), "{text}");
     }
 
     #[test]
@@ -428,7 +437,7 @@ mod tests {
     #[test]
     fn nothing_is_promised_for_a_node_of_an_earlier_release() {
         let text = output(&running(&serde_json::Value::Null), Style::default()).human;
-        assert!(text.contains("a node of an earlier release has answered") && !text.contains("it moves"), "{text}");
+        assert!(text.contains("responding node runs an older release") && !text.contains("it fails over"), "{text}");
     }
 
     // A deliberate choice by the operator is a note, not an obstacle.

@@ -158,7 +158,7 @@ mod tests {
             ))
         };
         assert_eq!(file(1_000).unwrap().1.program.environment.len(), 1_000);
-        assert!(file(15_000).unwrap_err().contains("[environment] has 15000 entries, and the limit is 1000"));
+        assert!(file(15_000).unwrap_err().contains("[environment] has 15000 entries, but the limit is 1000"));
     }
 
     #[test]

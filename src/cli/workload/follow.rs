@@ -241,7 +241,7 @@ mod tests {
             "began": 0, "since": 0, "has_failed": false, "is_dismissed": false,
         });
         let reason = "it is still preparing: web:1 is on no host";
-        for (preparing, expected) in [(json!([]), "revision 2 is to be replaced"), (json!([["a", reason]]), reason)] {
+        for (preparing, expected) in [(json!([]), "revision 2 will be replaced"), (json!([["a", reason]]), reason)] {
             let status = json!({
                 "name": "api", "state": "running", "wanted": 1, "failover": "fast", "copies": [replica],
                 "candidates": [], "voters": [], "rollout": rollout, "preparing": preparing,

@@ -154,7 +154,7 @@ mod tests {
                         api is degraded: one is not ready";
         assert_eq!(list(&page, Style::default()), expected);
         page.workloads.clear();
-        assert!(list(&page, Style::default()).starts_with("There is no workload yet. Add one: "));
+        assert!(list(&page, Style::default()).starts_with("No workloads yet. Add one: "));
     }
 
     /// Returns a strict workload that runs on fra, with `more` merged into its status.
@@ -189,7 +189,7 @@ mod tests {
         let workload = strict_workload(&json!({}));
         let brief = show(&workload, false, Style::default());
         let verbose = show(&workload, true, Style::default());
-        for detail in [", epoch 7", "ams: supports fra for 5 s more", "for the failed node's lease to expire"] {
+        for detail in [", epoch 7", "ams: votes for fra for another 5 s", "for the failed node's lease to expire"] {
             assert!(!brief.contains(detail), "{brief}");
             assert!(verbose.contains(detail), "{verbose}");
         }
@@ -199,7 +199,7 @@ mod tests {
     fn what_it_survives_and_its_troubles_are_always_shown() {
         let stop = json!({ "name": "fra", "outcome": "stops", "reasons": [{ "kind": "no-other-node" }] });
         for (more, expected) in [
-            (json!({}), "failover  without fra it moves to par after about 9 s"),
+            (json!({}), "failover  if fra fails:                   it fails over to par after about 9 s"),
             (json!({ "verdict": null }), "failover  par takes over about 8 s after its node fails"),
             (json!({ "verdict": { "hosts": [stop] } }), "weakness  no other node can take over"),
             (json!({ "voters": [{ "relay": "ams", "obstacle": "it is unreachable" }] }), "ams: it is unreachable"),

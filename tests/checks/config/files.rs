@@ -48,26 +48,26 @@ fn certificates_and_keys_are_read_or_named_for_what_they_are() {
         folder.check(&format!("{section}\ncertificate = \"DIR/{certificate}\"\nkey = \"DIR/{key}\"\n"))
     };
     for (certificate, key, status, expected) in [
-        ("marked.pem", "wide.key", 0, "nothing is wrong"),
-        ("indented.pem", "own.key", 0, "nothing is wrong"),
-        ("both.pem", "both.pem", 0, "nothing is wrong"),
+        ("marked.pem", "wide.key", 0, "no problems found"),
+        ("indented.pem", "own.key", 0, "no problems found"),
+        ("both.pem", "both.pem", 0, "no problems found"),
         ("missing.pem", "own.key", 1, "No such file"),
-        ("own.key", "own.pem", 1, "they are swapped"),
-        ("own.pem", "own.pem", 1, "it has a certificate, not a private key"),
-        ("own.pem", "other.key", 1, "belongs to another certificate"),
+        ("own.key", "own.pem", 1, "the files are swapped"),
+        ("own.pem", "own.pem", 1, "it contains a certificate, not a private key"),
+        ("own.pem", "other.key", 1, "does not match the certificate"),
         ("reversed.pem", "own.key", 1, "in the wrong order"),
         ("joined.pem", "own.key", 1, "in the wrong order"),
-        ("own.der", "own.key", 1, "a certificate in DER"),
-        ("own.pem", "key.der", 1, "a private key in DER"),
+        ("own.der", "own.key", 1, "a DER-encoded certificate"),
+        ("own.pem", "key.der", 1, "a DER-encoded private key"),
         ("own.p12", "own.p12", 1, "a PKCS#12 archive"),
-        ("own.p7b", "own.key", 1, "a PKCS#7 bundle"),
+        ("own.p7b", "own.key", 1, "a DER-encoded PKCS#7 bundle"),
         ("own.csr", "own.key", 1, "a certificate request"),
         ("own.pem", "encrypted.key", 1, "private key is encrypted"),
         ("own.pem", "legacy.key", 1, "private key is encrypted"),
         ("own.pem", "p521.key", 1, "P-256 or P-384"),
-        ("cut.pem", "own.key", 1, "damaged or cut off"),
+        ("cut.pem", "own.key", 1, "corrupt or truncated"),
         ("home", "own.key", 1, "it is a directory"),
-        ("own.pem", "pipe", 1, "it is a pipe"),
+        ("own.pem", "pipe", 1, "not a pipe"),
         ("own.pem", "open $(key)", 3, "chmod 600 'DIR/open $(key)'"),
     ] {
         for section in ["[console]", "[http]\nlisten_tls = \"127.0.0.1:443\"", "[media]\nlisten = \"127.0.0.1:443\""] {
@@ -79,7 +79,7 @@ fn certificates_and_keys_are_read_or_named_for_what_they_are() {
     // Check that the recommended conversion commands work.
     for (certificate, key) in [("own.der", "own.key"), ("own.p7b", "own.key"), ("own.p12", "own.key")] {
         let (_, said) = check("[console]", certificate, key);
-        let advised = said.split_once("in PEM: ").unwrap().1.split_once(". ").unwrap().0;
+        let advised = said.split_once("to convert it, run: ").unwrap().1.split_once(". ").unwrap().0;
         let password = if advised.contains("pkcs12") { " -passin pass:" } else { "" };
         folder.write("converted.pem", shell(&folder, &format!("{advised}{password}")));
         assert_eq!(check("[console]", "converted.pem", key).0, 0, "{advised}");
@@ -103,30 +103,34 @@ fn a_check_finds_what_would_stop_the_node_or_its_ports_and_changes_nothing() {
     let signed = |file: &str| format!("[alert]\nwebhook = \"https://example.org\"\nsecret_file = \"{file}\"");
     for (text, status, expected) in [
         ("[console]\nlisten = \"0.0.0.0:9440\"", 3, "CONSOLE_NO_TLS"),
-        ("[console]\nlisten = \"0.0.0.0:9440\"\nserve = false", 0, "nothing is wrong"),
+        ("[console]\nlisten = \"0.0.0.0:9440\"\nserve = false", 0, "no problems found"),
         ("[console]\nkey = \"/a\"", 3, "CONSOLE_CERTIFICATE"),
-        ("[console]\ncertificate = \"/dev/zero\"\nkey = \"/dev/zero\"", 1, "more than 4 MiB, the limit"),
+        ("[console]\ncertificate = \"/dev/zero\"\nkey = \"/dev/zero\"", 1, "size limit of 4 MiB"),
         ("[health]\ndns_zone = \"example.org\"", 3, "HEALTH_DNS_INCOMPLETE"),
         ("[health]\ndns_zone = \"example.org\"\n[console]\nkey = \"/a\"", 3, "these 2 errors"),
         ("[node]\ndata = \"DIR/empty.toml/data\"", 3, "DATA_NO_DIRECTORY"),
         ("[node]\ndata = \"DIR/open\"", 3, "DATA_EXPOSED"),
-        ("[node]\ndata = \"DIR/new/data\"", 0, "nothing is wrong"),
+        ("[node]\ndata = \"DIR/new/data\"", 0, "no problems found"),
         ("[link]\nflow_wait_seconds = 90", 0, "warning: link.flow_wait_seconds has no effect"),
-        ("[node]\ndata = \"new\"", 0, "warning: node.data is not an absolute path"),
+        ("[node]\ndata = \"new\"", 0, "warning: node.data is a relative path"),
         ("[api]\nsocket = \"DIR/empty.toml\"", 3, "SOCKET_FOREIGN"),
         ("[api]\nsocket = \"DIR/new/api.sock\"", 1, "its directory does not exist"),
-        ("[listen]\nrelay = \"0.0.0.0:80\"\n[http]\nlisten = \"127.0.0.1:80\"", 1, "only one of them can listen"),
-        ("[balancers]\norders = \"DIR/orders.toml\"\n[http]\nlisten = \"0.0.0.0:5000\"", 1, "proxy.rw of orders is"),
-        ("[listen]\noutbound = \"0.0.0.0:80\"\n[http]\nlisten = \"127.0.0.1:80\"", 0, "nothing is wrong"),
-        ("[http]\nlisten = \"127.0.0.1:9440\"", 0, "warning: http.listen is 127.0.0.1:9440 and console.listen"),
-        ("[listen]\nrelay = \"192.0.2.77:9443\"", 0, "this host does not have that address"),
+        ("[listen]\nrelay = \"0.0.0.0:80\"\n[http]\nlisten = \"127.0.0.1:80\"", 1, "conflicts with"),
+        ("[balancers]\norders = \"DIR/orders.toml\"\n[http]\nlisten = \"0.0.0.0:5000\"", 1, "proxy.rw of orders ("),
+        ("[listen]\noutbound = \"0.0.0.0:80\"\n[http]\nlisten = \"127.0.0.1:80\"", 0, "no problems found"),
+        (
+            "[http]\nlisten = \"127.0.0.1:9440\"",
+            0,
+            "warning: http.listen (127.0.0.1:9440) conflicts with console.listen",
+        ),
+        ("[listen]\nrelay = \"192.0.2.77:9443\"", 0, "not currently an address of this host"),
         (&signed("DIR/missing"), 1, "could not use alert.secret_file"),
         (&signed("DIR/empty.toml"), 1, "it is empty"),
         (&signed("DIR/open.secret"), 1, "other users can read it"),
-        (&signed("/dev/zero"), 1, "more than 64 KiB, the limit"),
-        ("[alert]\ncommand = \"/bin/sh -c true\"", 1, "there is no such program"),
+        (&signed("/dev/zero"), 1, "size limit of 64 KiB"),
+        ("[alert]\ncommand = \"/bin/sh -c true\"", 1, "program not found"),
         ("[alert]\ncommand = \"DIR/empty.toml\"", 1, "chmod +x"),
-        ("[alert]\ncommand = \"/bin/sh\"", 0, "nothing is wrong"),
+        ("[alert]\ncommand = \"/bin/sh\"", 0, "no problems found"),
     ] {
         let (found, said) = folder.check(text);
         assert!(found == status && said.contains(expected), "{text}\n{found}: {said}");
@@ -147,7 +151,7 @@ fn tokens_and_passphrases_are_read_within_bounds_and_as_editors_save_them() {
         let (_, said) = folder.run_with(&[("POSTROAD_JOIN_TOKEN", variable)], &line.split(' ').collect::<Vec<_>>());
         assert!(said.contains("DATA_NO_DIRECTORY"), "{said}");
     }
-    for (file, expected) in [("/dev/zero", "more than 64 KiB, the limit"), ("home", "it is a directory")] {
+    for (file, expected) in [("/dev/zero", "size limit of 64 KiB"), ("home", "it is a directory")] {
         for line in [format!("{join} --token-file {file}"), format!("{INIT} {file}")] {
             let (status, said) = folder.run(&line);
             assert!(status == 1 && said.contains(expected), "{line}: {said}");
@@ -168,7 +172,7 @@ fn a_path_stays_one_word_in_printed_commands() {
             folder.run_with(&[("POSTROAD_LISTEN_RELAY", "127.0.0.1:0")], &[&["--data", data], arguments].concat());
         let (_, advised) = said.split_once(before).unwrap_or_else(|| panic!("{said}"));
         if before == "Next:\n" {
-            for explanation in ["runs this node", "invites a second", "says whether"] {
+            for explanation in ["runs this node", "invites a second", "shows whether"] {
                 assert!(advised.contains(&format!("\n      {explanation}")), "{advised}");
             }
         }

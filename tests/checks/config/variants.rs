@@ -65,14 +65,14 @@ fn what_cannot_be_read_is_named_and_no_hint_overwrites_it() {
     let folder = Folder::new();
     for (text, command) in SAMPLES {
         for (content, cause) in [
-            (windows_1252(&text.replace("a.example", "ä.example").replace("Zürich", "")), "perhaps Windows-1252"),
-            (format!("```toml\n{text}```\n").into_bytes(), "a code fence"),
+            (windows_1252(&text.replace("a.example", "ä.example").replace("Zürich", "")), "may be Windows-1252"),
+            (format!("```toml\n{text}```\n").into_bytes(), "a Markdown code fence"),
             (text.replace("\"a.example.org:9443\"", "“a.example.org:9443”").into_bytes(), "typographic quotation mark"),
             (text.replace(" = ", "\u{a0}= ").into_bytes(), "a no-break space"),
             (text.replace("\n[rel", "\n\u{feff}[rel").into_bytes(), "a byte order mark"),
             (text.replace("a.example.org", "127.0.0.256").into_bytes(), "four numbers from 0 to 255"),
             (text.replace("a.example.org", "0.0.0.0").into_bytes(), "wildcard address for listening"),
-            (text.repeat(5_000).into_bytes(), "more than 256 KiB, the limit"),
+            (text.repeat(5_000).into_bytes(), "size limit of 256 KiB"),
         ] {
             folder.write("file.toml", content);
             let (status, said) = folder.run(&command.replace("balancer check", "balancer check --media"));
@@ -148,7 +148,7 @@ fn a_path_may_begin_at_home_and_an_empty_variable_sets_nothing() {
         assert_eq!(data(variables, flags).0, folder.filled("DIR/home/postroad"), "{variables:?} {flags:?}");
     }
     let (status, said) = folder.check("[node]\ndata = \"~nobody-of-this-name/postroad\"\n");
-    assert!(status == 1 && said.contains("there is no user"), "{said}");
+    assert!(status == 1 && said.contains("is not a known user"), "{said}");
 
     // A node that was set up by an earlier release must still find its keys.
     fs::create_dir_all(folder.path("~/postroad")).unwrap();

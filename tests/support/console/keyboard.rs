@@ -186,7 +186,7 @@ impl Operator {
         self.fill("name", name);
         self.fill("advertise", &hosts.address(host));
         self.press("run");
-        self.sees("dialog[open] .outcome", &format!("Waiting until the command has run on the host of {name}"));
+        self.sees("dialog[open] .outcome", &format!("Waiting for you to run the command on the host of {name}"));
         self.assert_fits();
         let output = self.text_of("dialog[open] .output");
         let command = output.lines().find(|line| line.contains(" postroad join ")).expect("the dialog has a command");

@@ -132,7 +132,7 @@ fn a_workload_that_does_not_run_says_why() {
     assert_eq!(found.spares().collect::<Vec<_>>(), ["n2"]);
 
     let found = status(Wanted::Running, all(report(None, Some("exit status 1"))));
-    assert_eq!(found.reason.as_deref(), Some("on n1 it stopped 5 s ago: exit status 1"));
+    assert_eq!(found.reason.as_deref(), Some("it stopped on n1 5 s ago: exit status 1"));
     let found = status(Wanted::Stopped, all(report(Some(7), None)));
     assert_eq!((found.state, found.reason.as_deref()), (WorkloadState::Stopping, Some("it is stopping on n1")));
 

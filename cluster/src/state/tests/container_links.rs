@@ -107,17 +107,17 @@ fn a_link_of_a_container_means_one_thing_that_has_a_port() {
     let process = Box::new(WorkloadSpec { links: [(name("db"), None)].into(), ..*workload(80, &[3], &[]) });
     let with = |links: &[(&str, Option<u16>)]| container(&[3], links);
     for (spec, expected, words) in [
-        (with(&[("cache", None)]), code::LINK_UNKNOWN, "no link and no workload cache"),
-        (with(&[("worker", Some(1))]), code::WORKLOAD_INVALID, "worker has no port"),
+        (with(&[("cache", None)]), code::LINK_UNKNOWN, "no link or workload named cache"),
+        (with(&[("worker", Some(1))]), code::WORKLOAD_INVALID, "worker, because it has no port"),
         (with(&[("both", None)]), code::WORKLOAD_INVALID, "both a link and a workload"),
-        (with(&[("db", Some(0))]), code::WORKLOAD_INVALID, "the port 0"),
+        (with(&[("db", Some(0))]), code::WORKLOAD_INVALID, "cannot use port 0"),
         (with(&[("db", Some(80))]), code::WORKLOAD_INVALID, "--link db:81"),
         (with(&[("web", None)]), code::WORKLOAD_INVALID, "--link web:81"),
         (with(&[("db", None), ("aoya", None)]), code::WORKLOAD_INVALID, "the same address"),
-        (with(&[("localhost", None)]), code::WORKLOAD_INVALID, "for an address"),
-        (with(&[("127", None)]), code::WORKLOAD_INVALID, "for an address"),
+        (with(&[("localhost", None)]), code::WORKLOAD_INVALID, "treat it as an address"),
+        (with(&[("127", None)]), code::WORKLOAD_INVALID, "treat it as an address"),
         (with(&many), code::WORKLOAD_INVALID, "33 links"),
-        (process, code::WORKLOAD_INVALID, "its host's network"),
+        (process, code::WORKLOAD_INVALID, "uses the host network"),
     ] {
         let outcome = fleet.apply(FIRST, workload_add("web", spec));
         let refusal = outcome.refusal().unwrap_or_else(|| panic!("not refused: {words}"));
@@ -153,9 +153,9 @@ fn an_alias_is_the_name_of_one_link_within_one_workload() {
     for (alias, words) in [
         ("DB", "would both have the name"),
         ("aoya", "the same address"),
-        ("10.0.0.1", "for an address"),
-        ("LocalHost", "for an address"),
-        ("a\nb", "cannot be the name of a service"),
+        ("10.0.0.1", "treat it as an address"),
+        ("LocalHost", "treat it as an address"),
+        ("a\nb", "is not a valid service name"),
     ] {
         let outcome = fleet.apply(FIRST, workload_add("web", with(&[("api", alias)])));
         assert!(outcome.refusal().is_some_and(|it| it.message.contains(words)), "{alias}: {outcome:?}");

@@ -519,7 +519,7 @@ mod tests {
             ("http://*.10.0.0.1", "must be a valid name or *"),
             ("http://example.org/a?b", "invalid characters"),
             (too_many.as_str(), "too many HTTP addresses: 65"),
-            ("example.org", "not ip:port"),
+            ("example.org", "expected ip:port"),
             ("http://a.org#hsts", "only with https://"),
             ("https://10.0.0.1#hsts", "and a host name"),
             ("https://a.org#hsts=1y", "duration in seconds"),

@@ -227,7 +227,8 @@ fn no_automatic_promotion_goes_to_a_standby_that_could_not_start() {
             bench.run(400);
             assert_eq!((bench.ownership().owner, bench.step()), (A, None));
             let explained = bench.explain();
-            assert!(explained.iter().any(|(_, sentence)| sentence.contains("b could not start")), "{explained:?}");
+            let cause = "b can only be promoted manually, because it could not start";
+            assert!(explained.iter().any(|(_, sentence)| sentence.contains(cause)), "{explained:?}");
 
             bench.host(B).data.uncopied_roots.clear();
             bench.host(B).data.start_obstacle = None;

@@ -25,17 +25,17 @@ fn a_move_waits_for_an_update_and_a_promotion_waits_for_neither() {
     spec.program.command.push("2".to_owned());
     bench.put(spec).unwrap();
     bench.run(3);
-    expect(&bench, &[("data-move", "to b waits for the end of the update"), ("rollout", "until a has the images")]);
+    expect(&bench, &[("data-move", "to b after the update finishes"), ("rollout", "for a to fetch the images")]);
 
     bench.host(A).reach = Reach::Down;
     bench.run(20);
-    let holder = ("holder", "a holds the lease, and the leader does not hear it");
+    let holder = ("holder", "a holds the lease but is not reporting to the leader");
     let rollout = ("rollout", "images");
-    expect(&bench, &[holder, ("data-failover", "a does not answer or has lost the data"), rollout]);
+    expect(&bench, &[holder, ("data-failover", "a is unreachable or has lost the data"), rollout]);
 
     bench.data(Promote(B)).unwrap();
     bench.run(3);
-    expect(&bench, &[holder, ("data-promotion", "the proof that a runs no replica"), rollout]);
+    expect(&bench, &[holder, ("data-promotion", "proof that a is not running a replica"), rollout]);
     bench.until(50, |bench| bench.ownership().owner == B);
 }
 

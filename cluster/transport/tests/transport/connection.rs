@@ -105,7 +105,7 @@ fn an_unanswered_call_ends_at_its_deadline_at_both_ends() {
         // Timers have a resolution of 1 ms.
         assert!((wait..=wait + Duration::from_millis(1)).contains(&begin.elapsed()), "{:?}", begin.elapsed());
         let text = error.to_string();
-        assert!(text.starts_with("sent n1 (fra) a session request of a node: no answer within 700 ms"), "{text}");
+        assert!(text.starts_with("sent n1 (fra) a session request of a node: no response within 700 ms"), "{text}");
         settle().await;
         assert_eq!((pair.taken.counts().abandoned, pair.taken.counts().served), (1, 0));
         // The connection still works.

@@ -216,7 +216,7 @@ fn a_used_token_is_valid_only_for_its_own_key() {
         assert_eq!(join(again.options).await.unwrap().node, first.node);
         let error = join(other.options).await.unwrap_err();
         assert_eq!(error.code(), "TOKEN_USED", "{error}");
-        assert!(error.to_string().starts_with("join refused by 10.0.0.1:9443: this token was used"), "{error}");
+        assert!(error.to_string().starts_with("join rejected by 10.0.0.1:9443: this token was used"), "{error}");
     });
 }
 
@@ -281,7 +281,7 @@ fn a_wrong_fingerprint_is_refused_before_anything_is_proven() {
         let error = join(joining.options).await.unwrap_err();
         assert_eq!(error.code(), "FINGERPRINT_MISMATCH", "{error}");
         let shown = world.authority.fingerprint();
-        assert!(error.to_string().contains(&format!("it showed {shown}")), "{error}");
+        assert!(error.to_string().contains(&format!("it presented {shown}")), "{error}");
         let JoinError::NoAnswer(attempts) = &error else { panic!("{error}") };
         assert!(matches!(attempts[..], [(_, SeedFailure::Untrusted { .. })]));
         tokio::time::sleep(Duration::from_secs(10)).await;
@@ -349,7 +349,7 @@ fn without_an_answer_the_error_lists_every_seed() {
         let error = join(joining(&world, "10.0.7.1:1", &seeds, &secret).options).await.unwrap_err();
         assert_eq!(error.code(), "SEEDS_UNREACHABLE");
         let text = error.to_string();
-        let waited = format!("10.0.8.1:9443: no answer within {} ms", JOIN_SEED_TIMEOUT.as_millis());
+        let waited = format!("10.0.8.1:9443: no response within {} ms", JOIN_SEED_TIMEOUT.as_millis());
         assert!(text.contains(&waited) && text.contains("10.0.8.2:9443"), "{text}");
         assert!(!text.contains(&secret.to_text()));
     });
