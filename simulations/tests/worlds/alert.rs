@@ -144,7 +144,7 @@ fn a_relay_that_most_nodes_cannot_reach_is_an_alert_and_only_a_last_resort_until
         observe(&fleet.world, &seen, 60).await;
         let sent = about_unreachable(&fleet.world);
         let [(AlertKind::Begin, text)] = &sent[..] else { panic!("{sent:?}") };
-        let advice = "Check port forward and firewall; it gets no connections meanwhile";
+        let advice = "The relay gets no connections until this is fixed. Check the port forward and firewall";
         assert!(text.contains("nodes cannot reach fra:9443") && text.contains(advice), "{text}");
         for _ in 0..4 {
             flows.push(fleet.open().await);

@@ -254,7 +254,8 @@ fn a_balancer_knows_the_epochs_that_another_one_has_seen() {
             let balancer = places.world.hosts[LATER].node.as_ref().unwrap().components().balancer.get(&orders())?;
             balancer.published()?.no_primary
         };
-        let refuses = || status().is_some_and(|why| why.contains("db-0 has an older database epoch than 2"));
+        let outdated = "db-0 may be a former primary: its database epoch is older than epoch 2";
+        let refuses = || status().is_some_and(|why| why.contains(outdated));
         until("it refuses writes to the old primary", seconds(20), refuses).await;
     });
 }

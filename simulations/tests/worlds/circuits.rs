@@ -225,7 +225,11 @@ fn the_only_relay_is_asked_at_a_limited_rate() {
         let before = refused();
         assert!((5..=9).contains(&before), "{before} in the 8 s that it waited");
         let status = fleet.status(fleet.web);
-        assert!(status.circuits.iter().all(|circuit| circuit.takes_flows.contains("drains")), "{:?}", status.circuits);
+        assert!(
+            status.circuits.iter().all(|circuit| circuit.takes_flows.contains("is draining")),
+            "{:?}",
+            status.circuits
+        );
 
         let mut waiting = Vec::new();
         for number in 0..40_u64 {
@@ -240,7 +244,8 @@ fn the_only_relay_is_asked_at_a_limited_rate() {
         let began = tokio::time::Instant::now();
         until("status says why flows wait", seconds(1), || {
             let status = fleet.status(fleet.web);
-            let shows_refusal = |circuit: &Circuit| circuit.takes_flows.contains("refused lately (RELAY_DRAINING)");
+            let shows_refusal =
+                |circuit: &Circuit| circuit.takes_flows.contains("rejected connections (RELAY_DRAINING)");
             status.circuits.iter().any(shows_refusal)
         })
         .await;

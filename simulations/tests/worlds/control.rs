@@ -98,7 +98,7 @@ async fn refused_at_once(world: &World) {
     let refused = world.link("second", &[0], 5_002, 1, 5_003).await.expect_err("there is no majority");
     assert!(began.elapsed() <= ms(10), "refused after {:?}: {refused}", began.elapsed());
     assert!(refused.contains("NO_LEADER"), "{refused}");
-    assert!(refused.contains("no control node has led with a majority for"), "{refused}");
+    assert!(refused.contains("has had no leader with a quorum for"), "{refused}");
 }
 
 // If the first seed address is cut off from the other control nodes, a join continues with the next one, because an

@@ -284,7 +284,7 @@ fn a_failing_disk_closes_the_store_and_acknowledges_nothing_more() {
             next.entries.insert(end, vec![7; 1 << 20]);
             let error = log.append(vec![(end, vec![7; 1 << 20])], histories.log.push(next)).unwrap_err();
             assert_eq!(error.code().as_str(), "STORE_DISK_FAILED", "{failure:?}: {error}");
-            assert!(error.to_string().starts_with("log.redb: tried to "), "{error}");
+            assert!(error.to_string().starts_with("log.redb: cannot "), "{error}");
             // The disk is healthy again, but its contents are unknown, so no write is attempted until the next start.
             disk.fail(None);
             let writes = disk.counts().operations;

@@ -144,11 +144,12 @@ fn without_a_command_the_problem_of_a_dead_host_names_its_record() {
     run(|| async {
         let mut world = fleet(&Arc::default(), 1).await;
         let seen = ProblemAges::default();
-        assert!(problem(&world, &seen, "DNS_INCOMPLETE").unwrap().message.contains("lacks the health.dns_command"));
+        let message = problem(&world, &seen, "DNS_INCOMPLETE").unwrap().message;
+        assert!(message.contains("health.dns_command is set on other nodes but not on"), "{message}");
         world.crash(0);
         until_slowly("its loss is noticed", seconds(45), || problem(&world, &seen, "CONTROL_SILENT").is_some()).await;
         let hint = problem(&world, &seen, "CONTROL_SILENT").unwrap().hint;
-        let record = format!("remove those of shop.test that lead to {}.", world.hosts[0].host.ip());
+        let record = format!("remove the records for shop.test that point to {}.", world.hosts[0].host.ip());
         assert!(hint.contains(&record), "{hint}");
     });
 }

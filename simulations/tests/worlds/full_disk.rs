@@ -75,7 +75,7 @@ fn a_worker_does_not_hand_over_while_its_disk_is_full() {
         for stragglers in [Stragglers::Defer, Stragglers::Reset] {
             let outcome = fleet.world.hand_over(&[web], stragglers).await.remove(0);
             let reason = outcome.expect_err("the handover is deferred").0;
-            assert!(reason.contains("make room"), "{reason}");
+            assert!(reason.contains("free up space"), "{reason}");
             flow.echo().await;
         }
 
@@ -139,8 +139,10 @@ fn a_control_node_with_a_full_disk_stops_and_catches_up_when_it_is_started_with_
             let stopped = problems.iter().find(|problem| problem.code == "CONTROL_STOPPED").unwrap();
             assert!(stopped.message.contains(&format!("control node {name}")), "{stopped:?}");
             // The other control nodes are healthy, so no hint may lead the operator to abandon them.
-            assert!(problems.iter().all(|problem| !problem.hint.contains("recover")), "{problems:#?}");
-            assert!(problems.iter().all(|problem| !problem.message.contains("no control node leads")), "{problems:#?}");
+            for command in ["postroad recover", "control recover"] {
+                assert!(problems.iter().all(|problem| !problem.hint.contains(command)), "{problems:#?}");
+            }
+            assert!(problems.iter().all(|problem| !problem.message.contains("has no leader")), "{problems:#?}");
 
             within("the node stops", seconds(60), world.hosts[full].node.as_ref().unwrap().ended()).await;
             world.kill(full);

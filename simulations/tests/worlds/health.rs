@@ -344,7 +344,7 @@ fn mh13_a_zone_that_is_cut_off_from_a_server_is_named() {
         let evidence = shown.evidence.unwrap_or_default();
         assert!(evidence.contains(" independent probers in us do not reach it"), "{evidence}");
         assert!(evidence.contains("reached by ams"), "{evidence}");
-        assert!(shown.clears.is_some_and(|clears| clears.contains("a prober in us reaches it")));
+        assert!(shown.clears.is_some_and(|clears| clears.contains("a prober in us reaches the server")));
         mesh.hides_only(&[1], LONG_ENOUGH).await;
         mesh.world.fabric.heal();
         mesh.hides(&[], BACK_WITHIN).await;

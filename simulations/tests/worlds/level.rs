@@ -161,7 +161,7 @@ fn what_needs_the_next_level_is_refused_with_the_nodes_that_are_behind() {
         fleet.world.stop(WEB).await;
         sleep(WAIT * 2).await;
         let silent = fleet.raise(1).await.unwrap_err();
-        assert!(silent.message.ends_with("web (it has not reported its release lately)"), "{silent}");
+        assert!(silent.message.ends_with("web (has not reported its release recently)"), "{silent}");
         fleet.restart(WEB, NEW).await;
         fleet.raise(1).await.unwrap();
         until("the level has risen", seconds(2), || fleet.is_at(NEW)).await;
@@ -206,7 +206,7 @@ fn a_node_that_went_back_just_before_the_entry_is_named_until_it_is_upgraded() {
             fleet.restart(index, NEW).await;
             fleet.world.stop(index).await;
             let refusal = fleet.raise(0).await.expect_err("it does not announce its release again");
-            assert!(refusal.message.ends_with("(it has not reported its release lately)"), "{refusal}");
+            assert!(refusal.message.ends_with("(has not reported its release recently)"), "{refusal}");
             // This is the entry of a leader that received the report just in time.
             let action = Action::LevelRaise { level: NEW, last_node: fleet.world.hosts[WEB].id.unwrap() };
             fleet.world.propose(action).await.unwrap();

@@ -190,7 +190,7 @@ fn without_a_majority_of_the_control_nodes_links_work_until_the_lease_ends_and_n
         ] {
             refusals.push(fleet.world.propose(action).await.unwrap_err().to_string());
         }
-        let has_reason = |refusal: &String| refusal.contains("no control node has led with a majority");
+        let has_reason = |refusal: &String| refusal.contains("has had no leader with a quorum");
         assert!(refusals.iter().all(has_reason) && began.elapsed() < ms(10), "{refusals:#?}");
 
         // The remaining control node cannot extend a lease on its own.

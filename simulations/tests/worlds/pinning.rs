@@ -163,8 +163,9 @@ fn status_shows_the_manual_procedure_for_a_local_relay_of_an_older_release_that_
             problems.into_iter().find(|problem| problem.code == "RELAY_DISTRUSTS_CLUSTER")
         };
         until_slowly("it is marked", seconds(60), || mark().is_some()).await;
-        let procedure = "Release 0.1.0 cannot pin the keys again, so update the pool first, and begin by hand on ber. \
-                         Otherwise remove it, and invite it again: postroad control remove ber";
+        let procedure = "Release 0.1.0 cannot restore trust in the keys, so update the relays first, starting with a \
+                         manual upgrade of ber. Otherwise, remove the node and add it again: postroad control remove \
+                         ber";
         assert_eq!(mark().unwrap().hint, procedure);
     });
 }

@@ -76,7 +76,7 @@ fn a_control_node_goes_on_alone_when_the_others_are_lost() {
         let mut world = controls(64).await;
         world.crash(2);
         let refused = world.go_on_alone(2, &["ams", "ber"]).await.unwrap_err();
-        assert!(refused.contains("ams answers at"), "{refused}");
+        assert!(refused.contains("ams is not lost: it still responds at"), "{refused}");
         world.crash(0);
         world.crash(1);
         let refused = world.go_on_alone(2, &["ams"]).await.unwrap_err();

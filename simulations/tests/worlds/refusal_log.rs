@@ -73,7 +73,7 @@ fn a_node_warns_at_the_first_refusal_reminds_each_minute_and_says_when_the_relay
         let lines = log.0.lock().unwrap().clone();
         let cause = "the relay refuses new tunnels under load: it is short of file descriptors";
         let expected = [
-            (0, "WARN", "relay refuses new tunnels: trying others first"),
+            (0, "WARN", "relay refuses new tunnels; trying other relays first"),
             (60, "WARN", "still refuses"),
             (120, "WARN", "still refuses"),
             (relieved, "INFO", "admits again"),

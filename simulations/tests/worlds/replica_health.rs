@@ -93,7 +93,7 @@ fn a_strict_replica_that_never_becomes_healthy_moves_on() {
             tried.push(next);
         }
         let failure = heard(&world, WEB).failure.expect("the leader has heard of it");
-        assert!(failure.reason.ends_with("start period of 120 s: GET /up answered with status 503"), "{failure:?}");
+        assert!(failure.reason.ends_with("start period of 120 s: GET /up responded with status 503"), "{failure:?}");
         let (last, is_healthy) = switches.iter().find(|(index, _)| host(*index) == tried[2]).unwrap();
         is_healthy.store(true, Ordering::Relaxed);
         assert_eq!(connect(&world, AMS).await.map(|(_, by)| by), Some(*last));

@@ -81,7 +81,7 @@ fn a_fleet_follows_to_another_address_and_shows_what_changed_after_the_backup() 
         let (lost, mut flow) = (state(&fleet.world), fleet.open().await);
         let dus = fleet.world.add(HostPlan { name: "dus", role: Role::Control });
         let refused = fleet.world.restore(dus, backup.clone()).await.unwrap_err();
-        assert!(refused.contains("ams answers at"), "{refused}");
+        assert!(refused.contains("ams is not lost: it still responds at"), "{refused}");
         fleet.crash(AMS);
         fleet.world.restore(dus, backup).await.unwrap();
         fleet.start(stolen).await;
@@ -193,7 +193,9 @@ fn under_a_new_authority_reenrolled_hosts_keep_their_workload_and_none_runs_twic
         backup.replace_authority(&authority, &entropy);
         world.authority = Some(authority);
         let dus = world.add(HostPlan { name: "dus", role: Role::Control });
-        assert!(world.restore(dus, backup.clone()).await.unwrap_err().contains("ams answers at"));
+        assert!(
+            world.restore(dus, backup.clone()).await.unwrap_err().contains("ams is not lost: it still responds at")
+        );
         world.crash(AMS);
         world.restore(dus, backup).await.unwrap();
         for index in [DB, FRA, PAR] {

@@ -256,7 +256,7 @@ fn an_address_is_checked_only_when_asked_for_and_a_running_replica_does_not_make
         until("both are checked", seconds(13), || routing.check_addresses().iter().all(|it| it.is_checked)).await;
         let found: Vec<_> =
             routing.check_addresses().into_iter().map(|it| (it.failure.unwrap(), it.is_moving)).collect();
-        assert_eq!(found[0], ("the link's target is not reached within 2 s".to_owned(), false));
-        assert_eq!(found[1], ("it does not answer within 10 s".to_owned(), true));
+        assert_eq!(found[0], ("the link's target was not reached within 2 s".to_owned(), false));
+        assert_eq!(found[1], ("it did not respond within 10 s".to_owned(), true));
     });
 }

@@ -191,7 +191,7 @@ fn a_leader_that_has_lost_its_majority_holds_up_no_spare() {
         world.promote(FRA).await.unwrap();
         add(&world, &[WEB, ONE], Policy::AVAILABLE).await;
         let why = shown(&world).needs_control.unwrap();
-        assert_eq!(why, "without them 1 of 3 voting relays would be left, and a spare needs 2");
+        assert_eq!(why, "without them a spare would have no quorum (1 of 3 voting relays left, 2 required)");
         world.crash(if world.leader() == Some(AMS) { FRA } else { AMS });
         world.crash(WEB);
         runs_on(&world, &[ONE], REPLACED_WITHIN + 6).await;

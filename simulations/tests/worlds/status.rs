@@ -48,9 +48,10 @@ fn a_dead_node_and_the_link_to_it_are_problems_since_it_fell_silent() {
         let silent = problem(&status, "NODE_SILENT", "node db");
         let age = silence_seconds(&status, silent);
         assert!((290..=306).contains(&age), "it was heard last {age} s ago");
-        assert!(silent.hint.contains("postroad status, on db") && silent.hint.contains("postroad node remove db"));
+        let check = "On db, check whether the node is running: postroad status";
+        assert!(silent.hint.contains(check) && silent.hint.contains("postroad node remove db"));
         let link = problem(&status, "LINK_DOWN", "link sql");
-        assert!(link.message.contains("db does not report"), "{}", link.message);
+        assert!(link.message.contains("db is not reporting"), "{}", link.message);
         assert!(silence_seconds(&status, link) >= 290, "as long as its node");
         let silence = status.nodes.iter().find(|node| node.name.as_str() == "db").and_then(|node| node.heard_ms);
         assert!(silence.is_some_and(|ms| ms >= 290_000), "{silence:?}");
@@ -77,7 +78,7 @@ fn a_consumer_without_network_is_a_problem_here_and_there() {
         tokio::time::sleep(seconds(60)).await;
         let status = fleet.fleet_status();
         problem(&status, "NODE_SILENT", "node web");
-        assert!(problem(&status, "LINK_DOWN", "link sql").message.contains("web does not report"));
+        assert!(problem(&status, "LINK_DOWN", "link sql").message.contains("web is not reporting"));
         let web = lasting(|| fleet.status(fleet.web)).await;
         assert_eq!((web.severity, web.relays.ready, web.can_lose.relays), (Severity::Failing, 0, 0));
         problem(&web, "SESSIONS_NONE", "sessions");
@@ -114,7 +115,7 @@ fn a_wrong_clock_of_another_node_is_a_problem_until_it_is_set_right() {
         let status = later().await;
         assert_eq!(wrong(&status), 2, "{:#?}", status.problems);
         let behind = problem(&status, "CLOCK_WRONG", "node db");
-        assert!(behind.message.contains("s behind") && behind.hint.contains("On db, timedatectl"), "{behind:?}");
+        assert!(behind.message.contains("s behind") && behind.hint.contains("On db, run timedatectl"), "{behind:?}");
         let ahead = problem(&status, "CLOCK_WRONG", "node web");
         assert!(ahead.message.contains("is 3 h ahead of") || ahead.message.contains("is 2 h ahead of"), "{ahead:?}");
         assert_eq!((behind.severity, ahead.severity), (Severity::AtRisk, Severity::Degraded));
@@ -152,8 +153,9 @@ fn a_pool_is_at_risk_until_two_relays_off_the_control_nodes_are_independent() {
 
         fleet.world.join(par).await.unwrap();
         let (counts, warning) = shown(&fleet).await;
-        let shared = "RELAYS_ON_CONTROL: the 2 ready relays off the control nodes are not known to be independent";
-        assert!(warning.starts_with(shared) && counts == [3, 2, 1], "{counts:?} {warning}");
+        let shared = "the 2 ready relays outside the control nodes are not known to be independent";
+        assert!(warning.starts_with("RELAYS_ON_CONTROL"), "{warning}");
+        assert!(warning.contains(shared) && counts == [3, 2, 1], "{counts:?} {warning}");
 
         *fleet.world.domain(par) = own;
         fleet.world.stop(par).await;

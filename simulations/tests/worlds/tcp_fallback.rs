@@ -74,7 +74,7 @@ fn the_side_on_which_udp_is_closed_is_named() {
         for (index, is_own) in [(web, true), (AMS, false)] {
             let found = hints(index).await;
             assert!(
-                matches!(&found[..], [(local, hint)] if *local == is_own && hint.contains("firewall of fra")),
+                matches!(&found[..], [(local, hint)] if *local == is_own && hint.contains("firewall on fra")),
                 "{found:?}"
             );
         }

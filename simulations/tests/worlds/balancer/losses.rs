@@ -81,7 +81,8 @@ fn no_epoch_goes_back_in_a_restore_and_the_old_primary_gets_no_writes() {
         for index in [WEB, APP] {
             let host = &places.world.hosts[index];
             let why = || host.node.as_ref().unwrap().components().balancer.get(&orders())?.published()?.no_primary;
-            let refuses = || why().is_some_and(|why| why.contains("db-0 has an older database epoch than 2"));
+            let outdated = "db-0 may be a former primary: its database epoch is older than epoch 2";
+            let refuses = || why().is_some_and(|why| why.contains(outdated));
             until("it refuses writes to the old primary", seconds(20), refuses).await;
             assert_eq!(held(&places, index), Some(2));
         }

@@ -168,7 +168,7 @@ fn a_service_is_replaced_without_a_gap_and_has_its_name_when_the_rollout_ends() 
                 shape.overlap(&world).await;
                 let reason = shown(&world).reason.unwrap_or_default();
                 assert!(
-                    reason.starts_with("the old container serves until the new one is healthy"),
+                    reason.starts_with("the old container keeps serving until the new one is healthy"),
                     "{shape:?}: {reason}"
                 );
                 ends_running(&world, RolloutState::Done, 2).await;

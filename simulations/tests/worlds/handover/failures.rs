@@ -16,7 +16,7 @@ fn a_peer_that_does_not_answer_defers_the_reload_unless_it_is_forced() {
         let mut flow = fleet.open().await;
         fleet.world.pause(db, seconds(2));
         let deferred = fleet.world.reload(web).await.unwrap_err();
-        assert_eq!(deferred, "db has connections with this node, and did not answer within 1 s");
+        assert_eq!(deferred, "db has open connections to this node and did not respond within 1 s");
         within("the flow goes on", seconds(3), flow.echo()).await;
         fleet.settled().await;
         let mut other = fleet.open().await;
@@ -60,7 +60,7 @@ fn bytes_that_take_too_long_defer_the_reload_and_every_flow_goes_on() {
         send(&mut *bulk.near.write, 5, 0, 900_000).await.unwrap();
         for _ in 0..2 {
             let deferred = fleet.world.reload(fleet.web).await.unwrap_err();
-            assert_eq!(deferred, "a connection with db was still opening, or still had bytes in flight, after 2 s");
+            assert_eq!(deferred, "after 2 s, a connection to db was still opening or had data in flight");
             within("the other flow does not wait for the transfer", seconds(2), small.echo()).await;
         }
         assert_eq!(within("all arrives", seconds(15), receive(&mut *bulk.far.read, 5, 0, 900_000)).await, Ok(()));

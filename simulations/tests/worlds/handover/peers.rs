@@ -106,7 +106,7 @@ fn a_peer_that_breaks_off_a_handover_loses_only_its_own_circuit() {
         write(&mut send, &DetachMessage::Streams((0..1_000).collect())).await;
         write(&mut send, &DetachMessage::Complete).await;
         let closed = within("the circuit is closed", seconds(1), circuit.closed()).await;
-        assert!(closed.to_string().contains("broke off"), "{closed}");
+        assert!(closed.to_string().contains("the peer aborted"), "{closed}");
         within("streams of the same numbers on other circuits go on", seconds(1), flow.echo()).await;
         assert_eq!(fleet.world.reload(fleet.db).await, Ok(Detached { kept: 1, reset: 0 }));
     });

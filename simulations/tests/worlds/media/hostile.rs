@@ -109,6 +109,11 @@ impl Case {
     }
 }
 
+/// Whether the reason rejects the snapshot's signature, and not its media table.
+fn is_untrusted(reason: &str) -> bool {
+    reason.contains("the snapshot from") && reason.contains("is invalid")
+}
+
 // CA-1, CA-2, CA-7
 #[test]
 fn bad_snapshots_are_refused_whole_and_move_no_floor() {
@@ -117,9 +122,9 @@ fn bad_snapshots_are_refused_whole_and_move_no_floor() {
         let floor = case.good.header.version.0;
         for (version, hash_fields, reason) in [
             (floor + 1_000, 0, "hash_fields"),
-            (floor + VERSION_JUMP_MAX + 1, 1, "too far ahead"),
+            (floor + VERSION_JUMP_MAX + 1, 1, "implausibly far ahead"),
             (floor + 1, 0, "hash_fields"),
-            (u64::MAX, 1, "too far ahead"),
+            (u64::MAX, 1, "implausibly far ahead"),
         ] {
             let reported = case.refused(case.sign(version, hash_fields)).await;
             assert!(reported.contains(reason), "{version}: {reported}");
@@ -131,7 +136,7 @@ fn bad_snapshots_are_refused_whole_and_move_no_floor() {
             assert_eq!(case.exchange.lock().unwrap().asked_after, Version(floor));
         }
         let forged = SignedSnapshot { signature: vec![0; 64], ..case.sign(floor + 1_000, 1) };
-        assert!(case.refused(forged).await.contains("is invalid"));
+        assert!(is_untrusted(&case.refused(forged).await));
         let content = codec::encode(&case.good.content);
         let mut next = case.good.header.clone();
         (next.version, next.content_hash) = (Version(floor + 2_000), content_hash(&content));
@@ -142,7 +147,7 @@ fn bad_snapshots_are_refused_whole_and_move_no_floor() {
             SnapshotHeader { issued: WallTime(next.issued.0 + 1), ..next },
         ] {
             let altered = SignedSnapshot { signature: signature.clone(), ..case.sign_header(&header, content.clone()) };
-            assert!(case.refused(altered).await.contains("is invalid"), "the signature covers {header:?}");
+            assert!(is_untrusted(&case.refused(altered).await), "the signature covers {header:?}");
         }
         case.refused(case.sign_header(&foreign, content)).await;
 
@@ -164,8 +169,9 @@ fn repeated_older_and_altered_snapshots_are_reported() {
         for signed in [case.sign(floor, 1), altered, case.sign(floor - 1, 1)] {
             reasons.push(case.refused(signed).await);
         }
-        let expected = ["the active one", "is invalid", "the active one"];
+        let expected = ["is already active", "is invalid", "is already active"];
         assert!(reasons.iter().zip(expected).all(|(reason, part)| reason.contains(part)), "{reasons:?}");
+        assert!(is_untrusted(&reasons[1]), "{reasons:?}");
     });
 }
 
@@ -175,7 +181,7 @@ fn an_unreadable_part_disables_its_capability_alone_and_a_newer_level_is_refused
         let mut case = Case::new().await;
         let floor = case.good.header.version.0;
         let newer = case.refused(case.sign_bytes(floor + 1, vec![200, 0])).await;
-        assert!(newer.contains("format level 200 and needs a later release"), "{newer}");
+        assert!(newer.contains("format level 200 and requires a later release"), "{newer}");
 
         let mut content = case.good.content.clone();
         content.flow_wait_seconds = 77;

@@ -101,10 +101,10 @@ fn lost_control_nodes_that_start_again_are_refused_and_told_why() {
         for index in [AMS, BER] {
             assert!(hint(&settled_status(&world, index).await, "CONTROL_DISOWNED").contains("control recover"));
         }
-        assert!(hint(&settled_status(&world, CPH).await, "CONTROL_REMOVED_RUNS").contains("Switch"));
+        assert!(hint(&settled_status(&world, CPH).await, "CONTROL_REMOVED_RUNS").contains("Shut it down"));
         world.crash(BER);
         sleep(seconds(20)).await;
-        assert!(hint(&settled_status(&world, AMS).await, "CONTROL_NO_LEADER").ends_with("switch this node off"));
+        assert!(hint(&settled_status(&world, AMS).await, "CONTROL_NO_LEADER").ends_with("shut this node down"));
     });
 }
 

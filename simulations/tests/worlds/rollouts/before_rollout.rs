@@ -260,7 +260,7 @@ fn an_operators_command_ends_with_its_client_and_with_the_replica() {
         run(move || async move {
             let world = running(469, policy, Level::NEWEST).await;
             let refused = run_on(&world, HOSTS[1], command(0, 0)).await.err();
-            assert_eq!(refused.as_deref(), Some("no replica of api runs on this node"));
+            assert_eq!(refused.as_deref(), Some("no replica of api is running on this node"));
             assert_eq!(run_on(&world, A, command(20, 7)).await.unwrap().control.ended().await, Ok(7));
             drop(run_on(&world, A, command(600, 0)).await.unwrap());
             let _kept = run_on(&world, A, command(600, 0)).await.unwrap();

@@ -214,7 +214,7 @@ fn an_owner_that_was_set_back_is_refused_until_it_is_accepted_and_then_the_copy_
         // From the second attempt on, the owner's counter is higher than the standby's.
         for _ in 0..4 {
             let refusal = pair.refusal().await;
-            assert!(matches!(&refusal, Error::Unsound(why) if why.contains("set back")), "{refusal}");
+            assert!(matches!(&refusal, Error::Unsound(why) if why.contains("rolled back")), "{refusal}");
         }
 
         pair.term += 1;
