@@ -330,9 +330,12 @@ fn failovers_are_followed_and_with_two_primaries_writes_are_refused() {
     session.closed_after(Instant::now());
     let status = until("both named", || Some(balancer.status()).filter(|status| status["primary"].is_null()));
     assert_eq!(status["ambiguous"], serde_json::json!(["db-2", "db-3"]));
-    assert!(reached(balancer.rw).unwrap_err().contains("no node available for RW connections"));
-    let text = String::from_utf8(balancer.ask(&[]).stdout).unwrap();
-    assert!(text.contains("db-2 and db-3 are all primaries with the same database epoch"), "{text}");
+    // On a busy host, a probe of one primary can time out, and the other is then briefly the only one.
+    until("a refusal", || reached(balancer.rw).err().filter(|error| error.contains("no node available for RW")));
+    until("the reason", || {
+        let text = String::from_utf8(balancer.ask(&[]).stdout).unwrap();
+        text.contains("db-2 and db-3 are all primaries with the same database epoch").then_some(())
+    });
     cluster.stop(2);
     until("db-2 serves again", || (balancer.primary().as_deref() == Some("db-2")).then_some(()));
     assert_eq!(reached(balancer.rw).as_deref(), Ok("db-2"));

@@ -425,7 +425,7 @@ impl Behavior for Peer {
             }
             Event::CloseAgreed { circuit } => {
                 if self.circuits.get(&circuit).is_some_and(|known| known.closing) {
-                    self.remove(circuit, "it was idle and no relay needed it", effects);
+                    self.remove(circuit, "it was empty and no relay needed it", effects);
                     self.open_if_none(turn, effects);
                 }
             }

@@ -309,7 +309,7 @@ impl Relay {
                 self.channel_open(turn, asker, ChannelKey::new(node, peer, circuit), peer, draws, effects);
             }
             NodeRequest::ChannelClose { circuit, peer } => {
-                let reason = format!("{node} closed it");
+                let reason = format!("{node} has closed it");
                 self.channel_close(ChannelKey::new(node, peer, circuit), Some(node), &reason, effects);
                 self.reply(asker.reply, NodeResponse::Done, effects);
             }

@@ -368,7 +368,7 @@ impl Behavior for Session {
             }
             Event::Silent { connection } => {
                 if self.connection() == Some(connection) {
-                    let reason = "the relay does not respond to pings".to_owned();
+                    let reason = "its pings are not answered".to_owned();
                     effects.push(Effect::Close { connection, reason: reason.clone() });
                     self.ended(turn, reason, effects);
                 }

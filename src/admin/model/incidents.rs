@@ -75,7 +75,7 @@ fn follows(problem: &Problem, lost: &str, all: &[Problem]) -> bool {
 /// No release has a field for the nodes that a problem involves, so this searches the message for the node's name. It
 /// skips the first two words, which name the subject and could match a node's name by coincidence.
 fn message_names_node(problem: &Problem, node: &str) -> bool {
-    problem.message.split([' ', ',', ':', ';', '(', ')']).skip(2).any(|word| word == node)
+    problem.message.split([' ', ',', ':', ';', '(', ')']).skip(2).any(|word| word.trim_end_matches('.') == node)
 }
 
 #[cfg(test)]
