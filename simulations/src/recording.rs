@@ -1,10 +1,7 @@
 //! Replays the recording of one actor from a real node, as saved by the console. In each turn, the same event must
 //! produce the same effects.
 
-use std::{
-    fmt::Debug,
-    panic::{AssertUnwindSafe, catch_unwind},
-};
+use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use postroad_cluster::{
     alert::notifier::Notifier,
@@ -36,15 +33,6 @@ use postroad_core::{
     recording::{RecordedTurn, Recording, RecordingFile},
     supervision::Supervision,
 };
-
-/// Messages in effects that earlier releases worded differently, as pairs of the old and the current wording. `{}`
-/// stands for any text. A replay does not count the new wording as a difference.
-const REWORDED: &[(&str, &str)] = &[
-    ("it was empty and no relay needed it", "it was idle and no relay needed it"),
-    ("its pings are not answered", "the relay does not respond to pings"),
-    ("{} has closed it", "{} closed it"),
-    ("the primary is {} now", "the primary is now {}"),
-];
 
 /// The outcome of a replay.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -129,7 +117,7 @@ fn turns<B: Behavior>(decoded: Result<Recording<B>, WireError>) -> Result<Replay
         played.lines.extend(effects.iter().map(|effect| format!("{:>15}  -> {effect:?}", "")));
         if recorded.failure.is_some() {
             played.difference = Some(format!("event {number} failed then and does not fail now"));
-        } else if effects != recorded.effects && !differ_in_wording(&recorded.effects, effects) {
+        } else if effects != recorded.effects {
             let (then, now) = (&recorded.effects, effects);
             played.difference = Some(format!("event {number} had other effects\n  then {then:?}\n  now  {now:?}"));
         }
@@ -146,26 +134,6 @@ fn turns<B: Behavior>(decoded: Result<Recording<B>, WireError>) -> Result<Replay
         }
     }
     Ok(played)
-}
-
-/// Whether the recorded effects contain a message in `REWORDED`, and are otherwise the same as the replayed effects.
-fn differ_in_wording<E: Debug>(recorded: &[E], replayed: &[E]) -> bool {
-    let (recorded, replayed) = (format!("{recorded:?}"), format!("{replayed:?}"));
-    let expected = reword(&recorded);
-    // Reword both sides, because an effect may repeat the old wording from a recorded event.
-    expected != recorded && expected == reword(&replayed)
-}
-
-/// Applies `REWORDED` to each quoted string in `Debug` output.
-fn reword(debug: &str) -> String {
-    let current = |text: &str| {
-        let found = REWORDED.iter().find_map(|&(old, new)| match old.split_once("{}") {
-            Some((before, after)) => Some(new.replace("{}", text.strip_prefix(before)?.strip_suffix(after)?)),
-            None => (text == old).then(|| new.to_owned()),
-        });
-        found.unwrap_or_else(|| text.to_owned())
-    };
-    debug.split('"').map(current).collect::<Vec<_>>().join("\"")
 }
 
 #[cfg(test)]
@@ -227,14 +195,6 @@ mod tests {
         changed.turns[0].effects.clear();
         let difference = play(&file(&changed)).unwrap().difference.unwrap();
         assert!(difference.starts_with("event 1 had other effects"), "{difference}");
-    }
-
-    #[test]
-    fn only_a_listed_change_of_wording_is_ignored() {
-        let recorded = [(1, "the primary is pg-1 now")];
-        assert!(differ_in_wording(&recorded, &[(1, "the primary is now pg-1")]));
-        assert!(!differ_in_wording(&recorded, &[(1, "the primary is now pg-2")]));
-        assert!(!differ_in_wording(&recorded, &[(2, "the primary is now pg-1")]));
     }
 
     #[test]

@@ -11,7 +11,7 @@ impl DatabaseBalancer {
         self.doubted = None;
         if self.settings.close_rw_on_primary_change {
             let (but, why) = match &self.routing.write {
-                Ok(target) => (Some(target.node.clone()), format!("the primary is now {}", target.node)),
+                Ok(target) => (Some(target.node.clone()), format!("the primary is {} now", target.node)),
                 Err(why) => (None, why.to_string()),
             };
             effects.push(Effect::CloseWrites { but, why });
