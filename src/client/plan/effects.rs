@@ -32,7 +32,8 @@ pub(super) fn of_placement(old: &WorkloadSpec, new: &WorkloadSpec, status: &Work
     let running = status.replicas.iter().map(|replica| replica.node.as_str());
     let is_allowed = |node: &&str| new.on.is_empty() || new.on.iter().any(|listed| listed == node);
     let (staying, leaving): (Vec<&str>, Vec<&str>) = running.partition(is_allowed);
-    let (present, wanted) = (old.policy.replicas, new.policy.replicas);
+    let present = old.policy.replicas;
+    let wanted = new.policy.replicas;
     let mut lines = Vec::new();
     if !leaving.is_empty() {
         let has_gap = new.policy.mode().needs_lease() && staying.is_empty();

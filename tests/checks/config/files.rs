@@ -60,7 +60,7 @@ fn certificates_and_keys_are_read_or_named_for_what_they_are() {
         ("own.der", "own.key", 1, "a DER-encoded certificate"),
         ("own.pem", "key.der", 1, "a DER-encoded private key"),
         ("own.p12", "own.p12", 1, "a PKCS#12 archive"),
-        ("own.p7b", "own.key", 1, "a DER-encoded PKCS#7 bundle"),
+        ("own.p7b", "own.key", 1, "a PKCS#7 bundle"),
         ("own.csr", "own.key", 1, "a certificate request"),
         ("own.pem", "encrypted.key", 1, "private key is encrypted"),
         ("own.pem", "legacy.key", 1, "private key is encrypted"),

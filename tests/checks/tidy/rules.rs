@@ -645,6 +645,8 @@ pub(crate) const WIRE_NAMES: &[&str] = &[
     "[\"witnesses\"]",
     "alarms of {node}",
     "health_knock",
+    "[\"knock\"]",
+    "\"knock\": {",
     "\"alarms/*\"",
     // Metrics.
     "postroad_knock",

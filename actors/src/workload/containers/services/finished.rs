@@ -108,7 +108,8 @@ impl Services {
     /// Lets an update run the one-offs that have failed, even if it does not change them. It may have fixed the cause.
     pub(super) fn retry_failed_one_offs(&mut self) {
         for service in self.failed_one_offs() {
-            let runs: Vec<_> = self.wanted(&service.name).map(|it| (it.id.clone(), it.run.clone())).collect();
+            let runs: Vec<_> =
+                self.wanted(&service.name).map(|container| (container.id.clone(), container.run.clone())).collect();
             self.interrupted.extend(runs);
             *self.service_record(&service.name) = ServiceRecord { is_on_trial: true, ..ServiceRecord::default() };
         }

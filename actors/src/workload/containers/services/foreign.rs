@@ -65,7 +65,8 @@ impl Foreign {
     }
 
     fn warning(&self, now: MonotonicTime, service: &str) -> Option<String> {
-        let mut shown = self.of(service).filter(|it| !it.is_adopted || it.state != ForeignState::Blocked);
+        let mut shown =
+            self.of(service).filter(|container| !container.is_adopted || container.state != ForeignState::Blocked);
         if let Some(ForeignContainer { id, name, state, .. }) = shown.next() {
             let name = if name.len() <= NAME_BYTES_MAX { name } else { id.get(..SHORT_ID).unwrap_or(id) };
             return Some(if *state == ForeignState::Blocked {
@@ -159,7 +160,7 @@ impl Services {
             let was_removed = self.foreign.removed.get(&name).is_some_and(|(_, at)| now.duration_since(*at) <= window);
             // Compose may also prefer a sealed original to its clone.
             let has_sealed =
-                self.containers.iter().any(|it| it.service == name && self.is_original(it) && !self.is_wanted(it));
+                self.containers.iter().any(|own| own.service == name && self.is_original(own) && !self.is_wanted(own));
             if was_removed || has_sealed || self.foreign.of(&name).next().is_some() {
                 self.lift_stop(&name);
             }

@@ -85,8 +85,10 @@ fn name_in_files(plan: &ContainerPlan) -> Option<String> {
 /// as the workload's project once the replica has containers in it, or if it writes to the workload's mounts.
 fn select<'a>(all: &'a [Value], names: &Names, query: &ForeignQuery) -> Vec<(&'a Value, bool)> {
     let plan = &*query.plan;
-    let own =
-        || all.iter().filter(|it| label(it, OWNER) == names.owner() && label(it, WORKLOAD) == plan.workload.as_str());
+    let own = || {
+        all.iter()
+            .filter(|listed| label(listed, OWNER) == names.owner() && label(listed, WORKLOAD) == plan.workload.as_str())
+    };
     let foreign = || all.iter().filter(|listed| is_foreign(listed));
     let wanted = wanted_project(plan);
     let mut projects: BTreeSet<&str> = own().map(|listed| label(listed, COMPOSE_PROJECT)).collect();
