@@ -1,6 +1,6 @@
 //! Builds container images from this machine's static busybox, without an engine. The digests are reproducible.
 
-use std::{fs, process::Command, sync::LazyLock};
+use std::{collections::BTreeSet, fs, process::Command, sync::LazyLock};
 
 use data_encoding::HEXLOWER;
 use serde_json::{Value, json};
@@ -81,9 +81,12 @@ impl Image {
     pub fn program(self, name: &str) -> Option<Self> {
         let program = programs::find(&[name])?.remove(0);
         let mut files = vec![(format!("/bin/{name}"), fs::read(&program).unwrap())];
-        // For a static program, `ldd` prints no path.
-        let libraries = String::from_utf8(Command::new("ldd").arg(&program).output().unwrap().stdout).unwrap();
-        for library in libraries.split_whitespace().filter(|word| word.starts_with('/')) {
+        // A Go program may need the dynamic loader but no library. `ldd` lists the loader only for the second program.
+        let listed = Command::new("ldd").arg(&program).arg("/bin/true").output().unwrap().stdout;
+        let listed = String::from_utf8(listed).unwrap();
+        let libraries: BTreeSet<&str> =
+            listed.split_whitespace().filter(|word| word.starts_with('/') && !word.ends_with(':')).collect();
+        for library in libraries {
             files.push((library.to_owned(), fs::read(library).unwrap()));
         }
         Some(self.layer(&files.iter().map(|(path, content)| (path.as_str(), content)).collect::<Vec<_>>()))

@@ -219,7 +219,7 @@ fn a_leftover_keeps_its_files_and_cannot_start_until_the_workload_is_removed() {
     let Some(mut shop) = Shop::new(Kind::Added) else { return };
     shop.workload("stop shop");
     shop.write(1);
-    shop.compose("up --detach").unwrap();
+    shop.compose("up --detach db").unwrap();
     shop.engine().run("docker exec shop-db-1 sh -c 'echo kept >/note; sync'");
     shop.workload("start shop");
     shop.takes_back();

@@ -24,7 +24,7 @@ fn race(kind: Kind, seed: u64) {
         let work = if random.random_bool(0.7) {
             format!("workload set shop --compose {} --timeout 15", shop.file())
         } else {
-            "workload restart shop --timeout 15".to_owned()
+            "workload restart shop".to_owned()
         };
         let second = COMMANDS[random.random_range(0..COMMANDS.len())];
         let delays = [DELAY_MILLISECONDS_MAX, DELAY_MILLISECONDS_MAX / 5].map(|most| random.random_range(0..most));
