@@ -432,8 +432,8 @@ fn one_replica_again_waits_for_what_a_removed_node_has_left() {
     });
 }
 
-// The workload is scaled down to one replica without a stop command. All replicas stop first, because the remaining one
-// needs a lease, and connections wait in the meantime.
+// The workload is scaled down to one replica without a stop command. The remaining replica gets a lease while it
+// runs, and fails over once its node has confirmed that lease.
 #[test]
 fn several_replicas_become_one() {
     run(|| async {
@@ -447,7 +447,8 @@ fn several_replicas_become_one() {
             tokio::time::sleep(Duration::from_millis(100)).await;
         }
         println!("the longest answer took {longest:?}");
-        assert!(longest < seconds(12), "{longest:?}");
+        assert!(longest < seconds(1), "{longest:?}");
+        until("the lease is confirmed", seconds(60), || record(&world).unconfirmed().is_none()).await;
         tokio::time::sleep(seconds(20)).await;
         let [alone] = places(&world)[..] else { panic!("{:?}", places(&world)) };
         world.crash([WEB, DB, PAR].into_iter().find(|index| host(*index) == alone).unwrap());

@@ -79,7 +79,7 @@ const WORKLOADS: [(&str, &str); 7] = [
     (
         "add many --image web:1 --host fra-1 --on fra-1 --on par-1 --unordered on --replicas 2 --replace-after 20 \
          --max-unavailable 1 --surge 1 --drain 0 --port 80 --health / --url http://many.test --protocol auto \
-         --request-buffer 1M --reserved on --tie off --link shop=store:80",
+         --request-buffer 1M --reserved on --tie off --link shop=store:81",
         "--loopback on",
     ),
     (

@@ -297,13 +297,7 @@ impl Shared {
         for (_, volume) in scratch(&self.client, &self.names).await?.into_iter().filter(|(of, _)| of == replica) {
             self.delete(format!("/volumes/{}", escaped(&volume))).await?;
         }
-        for id in inspect::of_replica(&self.client, &self.names, NETWORKS, replica).await? {
-            match self.delete(format!("/networks/{}", escaped(&id))).await {
-                // The operator may have attached their own container to the project's network.
-                Err(error) if replica.is_lasting() && !error.is_transient() => {}
-                removed => removed?,
-            }
-        }
+        self.remove_networks(replica).await?;
         if replica.is_lasting() {
             self.notes.remove_notes(&replica.workload);
         }

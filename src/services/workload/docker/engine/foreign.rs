@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use postroad_actors::ports::{
-    engine::{Engine as _, EngineError, EngineFuture},
+    engine::{Engine as _, EngineError, EngineFuture, ReplicaId},
     foreign::{ForeignContainer, ForeignEngine, ForeignQuery, ForeignState},
 };
 use postroad_cluster::{
@@ -11,10 +11,10 @@ use postroad_cluster::{
     workload::{container::mount::MountKind, record::ProgramSpec},
 };
 
-use super::SystemEngine;
+use super::{Shared, SystemEngine};
 use crate::workload::docker::{
     client::escaped,
-    inspect::{items, text},
+    inspect::{self, NETWORKS, items, text},
     mounts::users::is_live,
     project::foreign,
 };
@@ -31,6 +31,23 @@ impl SystemEngine {
             if is_leftover && is_live(client, listed).await {
                 // If this fails, the check of the data's users reports the container.
                 let _ = self.set_restart_policy(text(&listed["Id"]).to_owned(), "no".to_owned()).await;
+            }
+        }
+        Ok(())
+    }
+}
+
+impl Shared {
+    /// Removes a replica's networks, except those of a project that someone else's containers still need.
+    pub(super) async fn remove_networks(&self, replica: &ReplicaId) -> Result<(), EngineError> {
+        for id in inspect::of_replica(&self.client, &self.names, NETWORKS, replica).await? {
+            if replica.is_lasting() && foreign::uses_network(&self.client, &id).await? {
+                continue;
+            }
+            match self.delete(format!("/networks/{}", escaped(&id))).await {
+                // The operator may have attached their own container to the project's network.
+                Err(error) if replica.is_lasting() && !error.is_transient() => {}
+                removed => removed?,
             }
         }
         Ok(())

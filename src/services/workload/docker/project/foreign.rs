@@ -41,6 +41,14 @@ pub(crate) async fn list_all(client: &Client) -> Result<Value, EngineError> {
     client.get(&format!("/containers/json?all=1&{}", filters(&[("label", COMPOSE_PROJECT)]))).await
 }
 
+/// Returns whether a foreign container is attached to the network with this ID. The engine would remove the network of
+/// a stopped container, and Compose could then not start that container.
+pub(crate) async fn uses_network(client: &Client, id: &str) -> Result<bool, EngineError> {
+    let is_attached =
+        |listed: &Value| members(&listed["NetworkSettings"]["Networks"]).any(|(_, joined)| joined["NetworkID"] == id);
+    Ok(items(&list_all(client).await?).iter().any(|listed| is_foreign(listed) && is_attached(listed)))
+}
+
 fn label<'a>(listed: &'a Value, key: &str) -> &'a str {
     text(&listed["Labels"][key])
 }

@@ -54,9 +54,35 @@ pub(super) async fn create(
             });
             client.post("/networks/create", &body).await?;
         }
+        remove_duplicates(client, &name).await?;
         project.network_names.insert(key, name);
     }
     Ok(())
+}
+
+/// Leaves one network with this name. Before Docker 25, two networks get the same name if `docker compose up` creates
+/// one at the same time as the node, and no container can then join either of them.
+async fn remove_duplicates(client: &Client, name: &str) -> Result<(), EngineError> {
+    let listed = client.get("/networks").await?;
+    let mut same: Vec<&Value> = items(&listed).iter().filter(|network| network["Name"] == name).collect();
+    // The node's own network comes last, so it is kept unless the other one is in use.
+    same.sort_by_key(|network| !network["Labels"][SETTINGS].is_null());
+    let mut left = same.len();
+    for network in same {
+        if left > 1 && remove_if_unused(client, network).await? {
+            left -= 1;
+        }
+    }
+    Ok(())
+}
+
+/// Returns whether the network was removed. The engine keeps a network that a running container uses.
+async fn remove_if_unused(client: &Client, network: &Value) -> Result<bool, EngineError> {
+    match client.delete(&format!("/networks/{}", escaped(text(&network["Id"])))).await {
+        Ok(()) => Ok(true),
+        Err(error) if error.is_transient() => Err(error),
+        Err(_) => Ok(false),
+    }
 }
 
 fn settings(network: &Object) -> String {
@@ -88,10 +114,7 @@ pub(super) async fn remove_outdated(
         let is_in_the_way =
             items(&network["IPAM"]["Config"]).iter().any(|range| fixed.iter().any(|other| overlap(range, other)));
         if has_changed || is_in_the_way {
-            match client.delete(&format!("/networks/{}", escaped(text(&network["Id"])))).await {
-                Err(error) if error.is_transient() => return Err(error),
-                Ok(()) | Err(_) => {}
-            }
+            remove_if_unused(client, network).await?;
         }
     }
     Ok(())
