@@ -301,7 +301,7 @@ server  address  state        since      not reached by  usually  routes
 b       b:443    unreachable  4 min ago  2 of 3            10 ms  web
 a       a:443    ok           -          0 of 3            10 ms  web
 
-b is unreachable: 2 of 3 probers fail now (n0, n1): connect: connection refused
+b is unreachable: 2 of 3 probers currently fail (n0, n1): connect: connection refused
 To see each node's probe results: postroad health explain b";
         assert_eq!(overview(&page, Style::default()), expected);
     }
@@ -352,7 +352,7 @@ To see each node's probe results: postroad health explain b";
         let text = explain::text(&page(Vec::new()), &bad, Style::default());
         let expected = "\
 b (b:443): unreachable for 4 min
-  now     1 of 2 probers fails now (n2): connect: connection refused
+  now     1 of 2 probers currently fails (n2): connect: connection refused
   cause   2 of 3 do not reach it
   ends    once probers reach it 2 times in a row
   node    b: no data, because the agent is not responding
@@ -366,7 +366,7 @@ n1    nl    reached            -            12 ms    10 ms
 n0    nl    no data for 4 min  -            12 ms    10 ms
 
 Not counted: n2, whose own probes are late
-Its certificate expires in 72 h: renew it";
+Its certificate expires in 72 h. Renew it";
         assert_eq!(text, expected);
     }
 }

@@ -9,7 +9,7 @@ use postroad_client::{
     options::workload::command_line,
     plan::{self, goal::Goal, outcome::Outcome, present},
 };
-use postroad_cluster::id::Name;
+use postroad_cluster::{id::Name, workload::report::ServiceReport};
 
 use super::{
     data,
@@ -33,8 +33,19 @@ pub(super) fn move_to(context: &Context, name: &Name, to: &str, detach: bool) ->
     }
 }
 
+/// Whether a rollout waits for a manually stopped service of the only replica. A restart would wait for that rollout.
+fn is_rollout_held_by_stop(status: &WorkloadStatus) -> bool {
+    let [replica] = &status.replicas[..] else { return false };
+    status.rollout.as_ref().is_some_and(|rollout| rollout.state.is_under_way())
+        && replica.services.iter().any(ServiceReport::was_stopped_by_hand)
+}
+
 pub(super) fn order(context: &Context, name: &Name, order: &WorkloadOrder) -> Result<Output, Failure> {
     let (before, _) = present::workload(&context.client()?, name)?;
+    if matches!(order, WorkloadOrder::Restart) && before.status.as_ref().is_some_and(is_rollout_held_by_stop) {
+        let stopped = self::order(context, name, &WorkloadOrder::Stop)?;
+        return if stopped.exit.is_some() { Ok(stopped) } else { self::order(context, name, &WorkloadOrder::Start) };
+    }
     let (accepted, answer) = context.call(endpoint::WORKLOAD_ORDER.with(name, order))?;
     let queued = match order {
         WorkloadOrder::Restart => Follower::new(context, &Following::default()).await_turn(answer)?,

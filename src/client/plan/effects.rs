@@ -3,10 +3,10 @@
 
 use postroad_api::{
     format::plural,
-    status::workload::WorkloadStatus,
+    status::workload::{ReplicaStatus, WorkloadStatus},
     types::{Workload, WorkloadSpec},
 };
-use postroad_cluster::workload::WorkloadKind;
+use postroad_cluster::workload::{WorkloadKind, report::ServiceReport};
 
 /// Describes a rollout. `has_free_node` is true if a new replica may start on another node before an old one stops.
 pub(super) fn of_rollout(before: &Workload, new: &WorkloadSpec, has_free_node: bool) -> Vec<String> {
@@ -22,6 +22,27 @@ pub(super) fn of_rollout(before: &Workload, new: &WorkloadSpec, has_free_node: b
     }];
     if new.policy.mode().needs_lease() {
         lines.push("it is down from when the old replica stops until the new one starts".to_owned());
+    }
+    lines
+}
+
+/// Describes what a rollout does with the services that were stopped manually.
+pub(super) fn of_stopped_services(status: &WorkloadStatus) -> Vec<String> {
+    let mut lines = Vec::new();
+    for ReplicaStatus { node, services, .. } in &status.replicas {
+        let stopped: Vec<_> = services.iter().filter(|service| service.was_stopped_by_hand()).collect();
+        let is_idle = |service: &ServiceReport| {
+            service.is_one_off
+                || service.was_stopped_by_hand()
+                || service.state.starts_with(ServiceReport::HAS_FINISHED)
+        };
+        if !stopped.is_empty() && services.iter().all(is_idle) {
+            lines.push(format!("the project was taken down on {node}, and all of its services start again"));
+            continue;
+        }
+        for ServiceReport { name, state, .. } in stopped {
+            lines.push(format!("unless this update changes it, {name} stays down on {node}: it {state}"));
+        }
     }
     lines
 }

@@ -122,6 +122,7 @@ impl Update {
                 self.gaps = gaps::describe(before, new, &self.redefined_services(), services.as_ref(), &hosts);
             }
             self.effects = effects::of_rollout(before, new, has_free_node);
+            self.effects.extend(effects::of_stopped_services(status));
         }
         self.effects.extend(effects::of_placement(&before.spec, new, status));
         Ok(())

@@ -106,13 +106,16 @@ async fn keep(
     let containers = inspect(host, original).await?;
     turn_off_restarts(host, &containers).await?;
     let conflict = stop_newcomers(host, workload, original).await?;
+    // Compose may have removed a replaced container of a project, while the replica still runs the others.
+    let is_complete = containers.len() == original.containers.len();
+    let in_replica = if is_complete { OriginalState::Running } else { OriginalState::Lost };
     if was_replica || is_replica(host, workload) {
-        return Ok((OriginalState::Running, conflict));
+        return Ok((in_replica, conflict));
     }
     for container in containers.iter().filter(|container| may_run(container)) {
         // A replica that has just started may start this container again.
         if is_replica(host, workload) {
-            return Ok((OriginalState::Running, conflict));
+            return Ok((in_replica, conflict));
         }
         host.engine.stop(container.id.clone()).await?;
         if !host.known(workload, |known| known.is_winding_down) {

@@ -213,6 +213,7 @@ impl Services {
         let unwell = self.all.iter().filter(is_unwell);
         let unwell: BTreeSet<String> = unwell.map(|service| service.name.clone()).collect_set();
         let was_renewing = self.is_renewing();
+        self.lift_stops_for_deploy();
         self.service_records.retain(|name, _| settings_in(&self.all, name) == settings_in(&all, name));
         self.set_plan(now, all, main);
         self.phase = Phase::Replacing;

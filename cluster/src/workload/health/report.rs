@@ -108,7 +108,9 @@ impl ServiceReport {
     pub const NAME_IS_TAKEN: &'static str = ", and another container has its name ";
 
     /// Whether the service was stopped manually through its engine.
-    pub(crate) fn was_stopped_by_hand(&self) -> bool {
+    #[doc(hidden)]
+    #[must_use]
+    pub fn was_stopped_by_hand(&self) -> bool {
         self.state.starts_with(Self::WAS_STOPPED)
     }
 

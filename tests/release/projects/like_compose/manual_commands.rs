@@ -268,3 +268,42 @@ fn a_leftover_on_a_standby_does_not_block_a_move() {
     shop.run("restart");
     shop.takes_back();
 }
+
+#[test]
+fn a_deploy_starts_a_project_that_was_taken_down() {
+    let Some(shop) = Shop::new(Kind::Added) else { return };
+    shop.compose("down").unwrap();
+    shop.reports("to start it: postroad workload restart shop");
+    let text = fs::read_to_string(shop.file()).unwrap();
+    fs::write(shop.file(), text.replace("stop_grace_period: 3s", "stop_grace_period: 2s")).unwrap();
+    let said = shop.bed.hosts.say(0, &format!("workload set shop --compose {}", shop.file()));
+    assert!(said.exit == 0 && said.text.contains("all of its services start again"), "{}", said.text);
+    assert_eq!(shop.engine().running(), ["shop-db-1", "shop-vpn-1", "shop-web-1"]);
+}
+
+#[test]
+fn a_restart_ends_a_down_that_interrupted_a_rollout() {
+    let Some(shop) = Shop::new(Kind::Added) else { return };
+    shop.write(1);
+    shop.workload(&format!("set shop --compose {} --prove-after 600 --detach", shop.file()));
+    shop.bed.eventually("the new version runs", || {
+        shop.engine().try_run("docker exec shop-web-1 sh -c 'echo $VERSION'").as_deref() == Ok("1")
+    });
+    shop.recovers();
+    shop.compose("down").unwrap();
+    shop.reports("to start it: postroad workload restart shop");
+    shop.workload("restart shop");
+    shop.takes_back();
+}
+
+#[test]
+fn disable_keeps_a_project_running_if_compose_removed_one_of_its_originals() {
+    let Some(shop) = Shop::new(Kind::Adopted) else { return };
+    let text = fs::read_to_string(shop.file()).unwrap();
+    fs::write(shop.file(), text.replacen("VERSION: '0'", "VERSION: '1'", 1)).unwrap();
+    shop.workload(&format!("set shop --compose {}", shop.file()));
+    shop.compose("rm --force").unwrap();
+    shop.bed.hosts.until(0, "workload show shop", |shown| shown["status"]["original"]["found"] == "lost");
+    shop.workload("disable shop --on ams-1 --yes");
+    shop.recovers();
+}

@@ -24,13 +24,13 @@ pub(super) const ORDER_MAX: Duration = Duration::from_mins(10);
 pub(super) const OUTDATED_STOP: &str = "its outdated services are being stopped";
 
 impl Services {
-    /// Whether a `depends_on` entry is met. An error describes why the other service can no longer meet it.
-    fn is_met(&self, need: &Need) -> Result<bool, String> {
+    /// Whether a `depends_on` entry of `service` is met. An error describes why the other service can no longer meet it.
+    fn is_met(&self, service: &Service, need: &Need) -> Result<bool, String> {
         let Some(other) = self.service(&need.service) else { return Ok(true) };
         let Some(record) = self.service_records.get(&need.service) else { return Ok(true) };
         if self.stopped.contains_key(&other.name) {
-            // Docker would start the others after a reboot too. Only unfinished work is worth waiting for.
-            return Ok(need.condition != Condition::Completed);
+            // Docker would start a server after a reboot too. A migration must not run without its database.
+            return Ok(need.condition != Condition::Completed && !service.is_one_off);
         }
         if record.progress == Progress::DoneEarlier || self.wanted(&other.name).next().is_none() {
             return is_met_without_container(need.condition, other, record);
@@ -73,7 +73,7 @@ impl Services {
         let name = &service.name;
         let mut awaited: Option<&String> = None;
         for need in self.needs_at_start(service) {
-            match self.is_met(need) {
+            match self.is_met(service, need) {
                 Ok(false) => awaited = awaited.or(Some(&need.service)),
                 Err(why) if need.is_required => {
                     let reason =

@@ -118,6 +118,14 @@ impl Services {
         self.stopped.remove(service);
     }
 
+    /// A deploy starts a project that was taken down, as `docker compose up` would. Otherwise, only the changed services
+    /// would run.
+    pub(super) fn lift_stops_for_deploy(&mut self) {
+        if self.timing.is_deploying && !self.containers.iter().any(may_run) {
+            self.stopped.retain(|_, stopped| !stopped.is_by_hand);
+        }
+    }
+
     fn is_interrupted(&self, container: &Container) -> bool {
         self.interrupted.get(&container.id) == Some(&container.run)
     }

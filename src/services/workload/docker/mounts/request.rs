@@ -168,8 +168,8 @@ pub(crate) async fn prepare(
             }
             (_, Source::Volume(name), _) if !has_volume(client, &name).await? => {
                 return Err(EngineError::refused(format!(
-                    "the volume {name} for {} is missing on this host, and Postroad will not replace it with an empty \
-                     one. Restore it, or start with an empty volume: docker volume create {name}",
+                    "the volume {name} for {} is missing on this host. Restore it, or create an empty volume: \
+                     docker volume create {name}",
                     mount.place()
                 )));
             }

@@ -89,3 +89,29 @@ fn a_project_that_was_taken_down_stays_without_containers() {
     bench.services.workload = "shop".to_owned();
     assert_eq!(bench.state("db"), "was stopped by hand; to start it: postroad workload restart shop");
 }
+
+#[test]
+fn a_deploy_starts_a_project_that_was_taken_down_and_a_rollback_does_not() {
+    for is_deploying in [true, false] {
+        let mut bench = Bench::running();
+        for service in ["web", "worker", "db"] {
+            bench.remove(service, ExitCause::Hand).steps();
+        }
+        bench.services.timing.is_deploying = is_deploying;
+        bench.wait(60).renew(changed(shop(), &["web"]));
+        bench.steps();
+        assert_eq!([bench.runs("db"), bench.runs("worker")], [is_deploying; 2]);
+    }
+}
+
+#[test]
+fn a_migration_waits_for_a_database_that_was_stopped_manually() {
+    let mut bench = Bench::running();
+    bench.interrupt("db", ExitCause::Hand).steps();
+    bench.services.timing.is_deploying = true;
+    bench.renew(changed(shop(), &["migrate"]));
+    assert_eq!(bench.steps(), "remove migrate, create migrate");
+    bench.services.lift_stop("db");
+    assert_eq!(bench.steps(), "start db");
+    assert_eq!(bench.check("db", true).steps(), "start migrate");
+}
