@@ -157,7 +157,7 @@ fn files_that_others_can_read_are_refused_with_a_hint() {
     std::fs::set_permissions(path.join("node"), std::fs::Permissions::from_mode(0o640)).unwrap();
     let exposed = DataDirectory::open(&path).unwrap_err();
     assert!(matches!(&exposed, DiskError::Exposed { mode: 0o640, wanted: 0o600, .. }), "{exposed}");
-    assert!(exposed.hint().starts_with("chmod 600 "), "{}", exposed.hint());
+    assert!(exposed.hint().starts_with("Run chmod 600 "), "{}", exposed.hint());
 
     std::fs::set_permissions(path.join("node"), std::fs::Permissions::from_mode(0o600)).unwrap();
     std::fs::set_permissions(&path, std::fs::Permissions::from_mode(0o750)).unwrap();

@@ -167,8 +167,8 @@ impl ApiState {
                     "{verb} requires a connection to the relay, but {name} is not connected to the control nodes"
                 );
                 Err(Failure::refused(code::RELAY_NOT_CONNECTED, message).hint(format!(
-                    "Run postroad status on {name} to see whether it is running and how to start it. If it is \
-                     running, find the cause: postroad relay show {name}"
+                    "On {name}, check whether the node is running: postroad status. If it is, find the cause: \
+                     postroad relay show {name}"
                 )))
             }
             _ => Err(Failure::unreachable(format!(

@@ -206,7 +206,7 @@ fn own_proc() -> io::Result<()> {
         // The kernel reserves an empty directory for binfmt_misc, so a mount there hides nothing.
         let covered = places.find(|place| place.starts_with("/proc/") && !place.ends_with("/binfmt_misc"));
         let cause = covered.map_or_else(String::new, |place| {
-            format!("; this requires root while {place} is covered by another mount, as in most containers")
+            format!("; root is required while {place} is covered, as in most containers")
         });
         io::Error::other(format!("could not mount a new /proc: {error}{cause}"))
     })

@@ -303,7 +303,7 @@ impl StartError {
                 "Save the script as UTF-8 with LF line endings and no byte order mark, and install its #! interpreter"
             }
             Self::NotExecuted { .. } => "Check the workload's command, and that the file exists and is executable",
-            Self::NotContained { .. } => "Run the node as root, or allow the operations that this host denied",
+            Self::NotContained { .. } => "Run the node as root, or allow what this host denied",
             Self::NoKeeper { .. } => "Check this host's memory, disk space and process limit",
             Self::NotSetUp { hint, .. } => hint,
         }
