@@ -110,7 +110,7 @@ impl Fleet {
         bed.load(&Image::web("web:1", "one"));
         bed.load(&Image::web("db:1", "db").set("Volumes", json!({ "/anonymous": {} })));
         let fleet = Self { bed, earlier };
-        fleet.write("app", "#!/bin/sh\nexec sleep 3600\n");
+        fleet.write("app", "#!/bin/sh\necho started\nexec sleep 3600\n");
         fs::set_permissions(fleet.bed.hosts.path("app"), Permissions::from_mode(0o755)).unwrap();
         fleet.write("app.env", "B=2\n");
         fleet.write("fleet/workloads/shop/.env", "PASSWORD=hush\n");
