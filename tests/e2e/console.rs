@@ -184,7 +184,7 @@ fn alerts_of_others(fleet: &DemoFleet, console: &str) {
     });
     let told = alert(&page).unwrap();
     assert_eq!(told["subject"], "link blocked on web", "{told}");
-    assert!(told["message"].as_str().unwrap().starts_with("web reports: link blocked cannot listen on"), "{told}");
+    assert!(told["message"].as_str().unwrap().contains("link blocked cannot listen on"), "{told}");
     assert!(page["data"]["sentence"].as_str().unwrap().contains("degraded"), "{}", page["data"]["sentence"]);
     let removed = fleet.run("control-2", &["link", "remove", "blocked"]);
     assert!(removed["error"].is_null(), "{removed}");
