@@ -207,12 +207,14 @@ impl Fleet {
             let before = self.run_earlier(&format!("workload history {name}"))["current"].as_u64();
             let updated = self.run_earlier(&format!("workload set {name} {change}"));
             assert!(updated["status"]["revision"].as_u64() > before, "{updated}");
-            for verb in ["show", "explain", "logs"] {
+            for verb in ["show", "explain"] {
                 self.run_earlier(&format!("workload {verb} {name}"));
             }
         }
         assert_eq!(self.bed.engine(1).run("docker exec bare-web-1 sh -c 'echo $STEP'"), "2");
-        for line in ["exec shop -- true", "run shop -- true", "data app", "rollback shop", "restart shop", "list"] {
+        for line in
+            ["logs app", "exec shop -- true", "run shop -- true", "data app", "rollback shop", "restart shop", "list"]
+        {
             self.run_earlier(&format!("workload {line}"));
         }
         self.run_earlier("health server set outside --zone b");
