@@ -91,7 +91,7 @@ fn mysql_works_with_the_documented_rights_or_the_missing_setting_is_named() {
 
     let ca = format!("tls_ca = \"{}\"", primary.directory.path().join("data/ca.pem").display());
     for tls in ["", "tls = \"disabled\"", &ca] {
-        start(tls, "").reported("1", "probe_error", "Set [routing] proxy_protocol = false");
+        start(tls, "").reported("1", "probe_error", "set [routing] proxy_protocol = false");
         // An account's first login uses a different authentication path than later logins.
         primary.ask("FLUSH PRIVILEGES");
         let balancer = start(tls, "proxy_protocol = false");

@@ -67,7 +67,7 @@ fn dns_leaves_out_the_dead_address_of_a_server_and_keeps_the_other() {
     drop(first);
     until_records(dns, &["127.0.0.3"]);
     let status = hosts.say(0, "status").json.to_string();
-    assert!(status.contains("SERVER_MARKED") && status.contains("its address 127.0.0.2"), "{status}");
+    assert!(status.contains("SERVER_MARKED") && status.contains("unreachable at 127.0.0.2"), "{status}");
     let _first = listen("127.0.0.2");
     until_records(dns, &["127.0.0.2", "127.0.0.3"]);
 }
